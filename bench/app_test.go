@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -32,16 +33,16 @@ func BenchmarkCopyFailover(b *testing.B) {
 	var one, several []time.Duration
 	for range *rounds {
 		c.Healthy(s, "dbdata")
-		v, err := c.AppView(s, "db")
+		v, err := c.View(s, "db")
 		must(b, err)
-		home := c.ByName(v.GetInstances()[0].GetServerName())
+		home := c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 		other := c.Other(home.Name)
 		killed := time.Now()
 		must(b, home.Kill(b.Context()))
 		db := firstTrue(func() bool { return c.Get("http://"+other.Address+":8080/add") != "" })
 		web := firstTrue(func() bool {
-			v, err := c.AppView(other, "web")
-			return err == nil && v.GetHealthy() == 3 && !runsOn(v, home.Name)
+			v, err := c.View(other, "web")
+			return err == nil && v.GetStatus().GetHealthy() == 3 && !runsOn(v, home.Name)
 		})
 		one, several = append(one, (<-db).Sub(killed)), append(several, (<-web).Sub(killed))
 		must(b, home.Start(b.Context()))
@@ -81,9 +82,9 @@ func firstTrue(is func() bool) <-chan time.Time {
 	return found
 }
 
-func runsOn(v *argonv1.AppView, server string) bool {
-	for _, m := range v.GetInstances() {
-		if m.GetServerName() == server {
+func runsOn(v *argonv1.App, server string) bool {
+	for _, m := range v.GetStatus().GetInstances() {
+		if m.GetStatus().GetServerName() == server {
 			return true
 		}
 	}
@@ -141,8 +142,8 @@ func BenchmarkAppScale(b *testing.B) {
 			})
 			st.Leases.Put(sim.ID("s", i), &argonv1.Lease{ServerId: sim.ID("s", i)})
 		}
-		st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: 1 << 20, Copies: []*argonv1.ImageCopy{{ServerId: sim.ID("s", 0), Ready: true}}})
-		app := &argonv1.App{Meta: &argonv1.Meta{Id: "g", Name: "g"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Spec: &argonv1.AppSpec{
+		st.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: 1 << 20, Copies: []*argonv1.ImageCopy{{ServerId: sim.ID("s", 0), Ready: true}}})
+		app := &catalogv1.App{Meta: &argonv1.Meta{Id: "g", Name: "g"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1, Spec: &argonv1.AppSpec{
 			Everywhere: true, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}},
 		}}
 		st.Apps.Put("g", app)

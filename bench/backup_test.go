@@ -174,7 +174,7 @@ func BenchmarkBackupSparse(b *testing.B) {
 	boot("backup restore machine/vm --replace --live")
 	c.Eventually("the restore finishes", func() bool {
 		v, err := c.Volume(c.S(1), "vm")
-		return err == nil && v.GetVolume().GetRestore() == nil
+		return err == nil && v.GetStatus().GetRestore() == nil
 	})
 	peak("after the restore")
 }

@@ -94,7 +94,7 @@ func BenchmarkDrain(b *testing.B) {
 		}
 		v, err := c.Machine(s, name)
 		must(b, err)
-		starts[name] = v.GetMachine().GetStatus().GetStarts()
+		starts[name] = v.GetStatus().GetStarts()
 		c.Healthy(s, name)
 	}
 	began := time.Now()
@@ -104,8 +104,8 @@ func BenchmarkDrain(b *testing.B) {
 		c.Running(s, name, from.Name)
 		v, err := c.Machine(s, name)
 		must(b, err)
-		if now := v.GetMachine().GetStatus().GetStarts(); now != starts[name] {
-			b.Errorf("machine %s was restarted: %v", name, v.GetMachine().GetAssignment().GetLastMigration())
+		if now := v.GetStatus().GetStarts(); now != starts[name] {
+			b.Errorf("machine %s was restarted: %v", name, v.GetStatus().GetLastMigration())
 		}
 	}
 	b.Logf("| drain a server with %d running machines, %d at a time | %.1f s |", len(names), *drainParallel, took.Seconds())

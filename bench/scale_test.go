@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/controller"
@@ -64,7 +65,7 @@ func BenchmarkScale(b *testing.B) {
 		b.Run(fmt.Sprintf("servers=%d/networks/changed", n), func(b *testing.B) {
 			was := st.Machines.Get(sim.ID("m", 1))
 			is := proto.CloneOf(was)
-			is.Status = &argonv1.MachineStatus{Reason: "new"}
+			is.Status = &catalogv1.MachineStatus{Reason: "new"}
 			for b.Loop() {
 				if layout.ChangedBy([]layout.Network{{ID: sim.ID("n", 0)}}, sim.ID("s", 0), was, is) {
 					b.Fatal("a status change altered the network layout")
@@ -79,7 +80,7 @@ func BenchmarkScale(b *testing.B) {
 			}
 		})
 		b.Run(fmt.Sprintf("servers=%d/place", n), func(b *testing.B) {
-			m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "new", Name: "new"}, Spec: &argonv1.MachineSpec{MemoryBytes: 1 << 30, Cpus: 1}}
+			m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "new", Name: "new"}, Spec: &argonv1.MachineSpec{MemoryBytes: 1 << 30, Cpus: 1}}
 			l := placement.NewLedger(st.Clone()) // the API's and the leader's ledgers are kept up to date incrementally
 			if _, err := workload.Place(l, m); err != nil {
 				b.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
@@ -105,9 +106,9 @@ func startShareClient(b *testing.B) (run func(command string)) {
 func createShare(b *testing.B, c *harness.Cluster, name string, flags ...string) string {
 	c.Argon(c.S(1), append([]string{"share", "create", name, "--size", "2GiB"}, flags...)...)
 	c.Argon(c.S(1), "share", "allow", name, "machine/client")
-	res, err := c.API(c.S(1)).Shares.GetShare(b.Context(), &argonv1.GetShareRequest{Name: name})
+	res, err := client.Get[*argonv1.Share](b.Context(), c.API(c.S(1)), name)
 	must(b, err)
-	return res.GetShare().GetAddresses()[0]
+	return res.GetStatus().GetAddresses()[0]
 }
 
 const plainGaneshaConfig = `NFS_CORE_PARAM { Protocols = 4; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; }

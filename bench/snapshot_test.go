@@ -40,7 +40,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		t.disconnect()
 		c.Eventually("the volume is detached", func() bool {
 			v, err := c.Volume(c.S(1), name)
-			return err == nil && v.GetVolume().GetAttachment() == nil
+			return err == nil && v.GetStatus().GetAttachment() == nil
 		})
 		c.Argon(c.S(1), "snapshot", "rm", name, "s")
 		c.Argon(c.S(1), "volume", "rm", name)

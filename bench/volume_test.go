@@ -145,7 +145,7 @@ func volumeTarget(b *testing.B, c *harness.Cluster, name string) target {
 	c.Healthy(s, name)
 	v, err := c.Volume(s, name)
 	must(b, err)
-	primary := c.ByID(s, v.GetVolume().GetReplicas()[0].GetServerId())
+	primary := c.ByID(s, v.GetStatus().GetReplicas()[0].GetServerId())
 	uri, end, err := c.Connect(primary, name)
 	must(b, err)
 	return target{name: "volume", drive: uri, args: []string{"--ioengine=nbd", "--uri=" + uri}, disconnect: end, pids: func() []int {

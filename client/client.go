@@ -71,7 +71,6 @@ type Client struct {
 	Networks  argonv1connect.NetworkServiceClient
 	Apps      argonv1connect.AppServiceClient
 	Shares    argonv1connect.ShareServiceClient
-	Stores    argonv1connect.StoreServiceClient
 	Secrets   argonv1connect.SecretServiceClient
 	Events    argonv1connect.EventServiceClient
 	Resources argonv1connect.ResourceServiceClient
@@ -160,7 +159,6 @@ func newClient(transport *http.Transport, url string, o Options) *Client {
 		Networks:    argonv1connect.NewNetworkServiceClient(h, url, with),
 		Apps:        argonv1connect.NewAppServiceClient(h, url, with),
 		Shares:      argonv1connect.NewShareServiceClient(h, url, with),
-		Stores:      argonv1connect.NewStoreServiceClient(h, url, with),
 		Resources:   argonv1connect.NewResourceServiceClient(h, url, with),
 		Documents:   argonv1connect.NewApplyServiceClient(h, url, with),
 		Secrets:     argonv1connect.NewSecretServiceClient(h, url, with),

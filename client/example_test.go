@@ -14,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 )
 
@@ -27,12 +28,12 @@ func ExampleDial() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	res, err := c.Machines.ListMachines(context.Background(), &argonv1.ListMachinesRequest{})
+	res, err := client.List[*argonv1.Machine](context.Background(), c, "", nil)
 	if err != nil {
 		log.Fatal(err)
 	}
-	for _, m := range res.GetMachines() {
-		fmt.Println(m.GetMachine().GetMeta().GetName(), "runs on", m.GetServerName())
+	for _, m := range res {
+		fmt.Println(m.GetMeta().GetName(), "runs on", m.GetStatus().GetServerName())
 	}
 	// Output:
 	// db runs on s1
@@ -46,12 +47,13 @@ func ExampleAll() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	req := &argonv1.ListMachinesRequest{Labels: map[string]string{"team": "shop"}}
-	for m, err := range client.All(context.Background(), c.Machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines) {
+	req := &argonv1.ListResourcesRequest{Kind: "machine", Selector: map[string]string{"team": "shop"}}
+	for r, err := range client.All(context.Background(), c.Resources.ListResources, req, (*argonv1.ListResourcesResponse).GetResources) {
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Println(m.GetMachine().GetMeta().GetName())
+		m := r.GetMachine()
+		fmt.Println(m.GetMeta().GetName())
 	}
 	// Output:
 	// db
@@ -79,7 +81,7 @@ func ExampleDetailOf() {
 		log.Fatal(err)
 	}
 	defer c.Close()
-	_, err = c.Machines.GetMachine(context.Background(), &argonv1.GetMachineRequest{Name: "mail"})
+	_, err = client.Get[*argonv1.Machine](context.Background(), c, "mail")
 	switch detail := client.DetailOf(err); detail.GetReason() {
 	case argonv1.ErrorReason_ERROR_REASON_NOT_FOUND:
 		fmt.Println("there is no", detail.GetKind(), detail.GetName())
@@ -117,18 +119,18 @@ func ExampleClient_events() {
 
 // exampleCluster is the fake server for the examples.
 type exampleCluster struct {
-	argonv1connect.UnimplementedMachineServiceHandler
+	argonv1connect.UnimplementedResourceServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 }
 
-func (exampleCluster) ListMachines(context.Context, *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
-	on := func(name, server string) *argonv1.MachineView {
-		return &argonv1.MachineView{ServerName: server, Machine: &argonv1.Machine{Meta: &argonv1.Meta{Name: name}}}
+func (exampleCluster) ListResources(context.Context, *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+	on := func(name, server string) *argonv1.Resource {
+		return schema.Wrap(&argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Status: &argonv1.MachineStatus{ServerName: server}})
 	}
-	return &argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{on("db", "s1"), on("web", "s2")}}, nil
+	return &argonv1.ListResourcesResponse{Resources: []*argonv1.Resource{on("db", "s1"), on("web", "s2")}}, nil
 }
 
-func (exampleCluster) GetMachine(_ context.Context, r *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
+func (exampleCluster) GetResource(_ context.Context, r *argonv1.GetResourceRequest) (*argonv1.GetResourceResponse, error) {
 	refused := connect.NewError(connect.CodeNotFound, fmt.Errorf("machine %q does not exist", r.GetName()))
 	detail, err := connect.NewErrorDetail(&argonv1.ErrorDetail{Reason: argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, Kind: "machine", Name: r.GetName()})
 	if err != nil {
@@ -169,7 +171,7 @@ func (m withExamples) Run() int {
 		log.Fatal(err)
 	}
 	mux := http.NewServeMux()
-	mux.Handle(argonv1connect.NewMachineServiceHandler(exampleCluster{}))
+	mux.Handle(argonv1connect.NewResourceServiceHandler(exampleCluster{}))
 	mux.Handle(argonv1connect.NewEventServiceHandler(exampleCluster{}))
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true)

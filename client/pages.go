@@ -14,8 +14,8 @@ const pageSize = 500
 // All iterates over all items that match a list request, fetching them page by page. items extracts
 // the items from a response:
 //
-//	req := &argonv1.ListMachinesRequest{Server: "s1"}
-//	for m, err := range client.All(ctx, c.Machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines) {
+//	req := &argonv1.ListServersRequest{}
+//	for s, err := range client.All(ctx, c.Servers.ListServers, req, (*argonv1.ListServersResponse).GetServers) {
 //
 // An error ends the iteration. Items that are added or removed during the iteration may or may not
 // appear. Every other item appears exactly once.

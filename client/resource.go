@@ -20,8 +20,12 @@ func Get[R schema.Object](ctx context.Context, c *Client, name string) (R, error
 
 // List returns the resources whose names start with prefix and that have all labels in selector, in name order.
 func List[R schema.Object](ctx context.Context, c *Client, prefix string, selector map[string]string) ([]R, error) {
-	var list []R
-	req := &argonv1.ListResourcesRequest{Kind: schema.KindFor[R](), NamePrefix: prefix, Selector: selector}
+	return Find[R](ctx, c, &argonv1.ListResourcesRequest{NamePrefix: prefix, Selector: selector})
+}
+
+// Find is like List, but takes a request, whose kind it sets.
+func Find[R schema.Object](ctx context.Context, c *Client, req *argonv1.ListResourcesRequest) (list []R, _ error) {
+	req.Kind = schema.KindFor[R]()
 	for r, err := range All(ctx, c.Resources.ListResources, req, (*argonv1.ListResourcesResponse).GetResources) {
 		if err != nil {
 			return nil, err
@@ -33,8 +37,13 @@ func List[R schema.Object](ctx context.Context, c *Client, prefix string, select
 
 // Create creates a resource, and returns it with its defaults and its status.
 func Create[R schema.Object](ctx context.Context, c *Client, r R) (_ R, warnings []string, _ error) {
-	res, err := c.Resources.CreateResource(ctx, &argonv1.CreateResourceRequest{Resource: schema.Wrap(r)})
+	res, err := c.Resources.CreateResource(ctx, CreateRequest(r))
 	return unwrap[R](res.GetResource()), res.GetWarnings(), err
+}
+
+// CreateRequest returns the request that creates a resource.
+func CreateRequest(r schema.Object) *argonv1.CreateResourceRequest {
+	return &argonv1.CreateResourceRequest{Resource: schema.Wrap(r)}
 }
 
 // Update replaces the fields at the given paths, such as "spec.description". Without paths, it replaces the populated

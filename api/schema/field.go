@@ -27,7 +27,7 @@ func IsSecret(f protoreflect.FieldDescriptor) bool {
 	return f.Options().(*descriptorpb.FieldOptions).GetDebugRedact()
 }
 
-// IsCreateOnly reports whether a field directs the creation of a resource, and is not stored.
+// IsCreateOnly reports whether a field directs the creation of a resource.
 func IsCreateOnly(f protoreflect.FieldDescriptor) bool {
 	return proto.GetExtension(f.Options(), argonv1.E_CreateOnly).(bool)
 }
@@ -49,9 +49,9 @@ func secretFor(f protoreflect.FieldDescriptor) string {
 	return proto.GetExtension(f.Options(), argonv1.E_SecretFor).(string)
 }
 
-// IsInputOnly reports whether responses always lack a field.
+// IsInputOnly reports whether a field directs one write, and is not stored.
 func IsInputOnly(f protoreflect.FieldDescriptor) bool {
-	return IsSecret(f) || IsCreateOnly(f) || NamesSecret(f)
+	return proto.GetExtension(f.Options(), argonv1.E_InputOnly).(bool)
 }
 
 // RefersTo returns the declaration of a reference, or nil for another field.
@@ -146,4 +146,11 @@ func (f Field) Inherit(r, from Object) {
 	if f.in(r).IsValid() && !f.IsSet(r) && f.IsSet(from) {
 		f.in(r).Set(f.FieldDescriptor, f.in(proto.CloneOf(from)).Get(f.FieldDescriptor))
 	}
+}
+
+// EnumWord returns the short form of an enum value, such as "allow".
+func EnumWord(v protoreflect.EnumValueDescriptor) string {
+	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
+	common := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
+	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(v.Name()), common), "_", "-"))
 }

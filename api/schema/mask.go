@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -37,7 +38,8 @@ func MetaFields() []protoreflect.FieldDescriptor {
 
 // IsWritable reports whether clients can write the field at a path of a resource.
 func IsWritable(path string) bool {
-	return slices.Contains(Writable(), path) || strings.HasPrefix(path, SpecPath+".")
+	_, isLabel := LabelKey(path)
+	return isLabel || slices.Contains(Writable(), path) || strings.HasPrefix(path, SpecPath+".")
 }
 
 // PopulatedPaths returns the sorted paths of all populated fields of m. It descends into nested
@@ -78,4 +80,53 @@ func SetField(m, from protoreflect.Message, path string) error {
 		m.Clear(f)
 	}
 	return nil
+}
+
+// LabelPath returns the path of one label.
+func LabelPath(key string) string { return LabelsPath + "." + key }
+
+// LabelKey is the inverse of LabelPath.
+func LabelKey(path string) (key string, ok bool) { return strings.CutPrefix(path, LabelPath("")) }
+
+// At returns the field at a path of m, and its value. The field is nil if m's type has no such field.
+func At(m proto.Message, path string) (f protoreflect.FieldDescriptor, v protoreflect.Value) {
+	v = protoreflect.ValueOfMessage(m.ProtoReflect())
+	for name := range strings.SplitSeq(path, ".") {
+		if f != nil && isLeafField(f) {
+			return nil, protoreflect.Value{}
+		}
+		if f = v.Message().Descriptor().Fields().ByTextName(name); f == nil {
+			return nil, protoreflect.Value{}
+		}
+		v = v.Message().Get(f)
+	}
+	return f, v
+}
+
+// EqualAt reports whether two messages of one type have the same value at a path. An unset message equals an empty one.
+func EqualAt(a, b proto.Message, path string) bool {
+	f, inA := At(a, path)
+	_, inB := At(b, path)
+	return f != nil && inA.Equal(inB)
+}
+
+// Words returns the text of the scalar at a path of m, or that of each element of a list of scalars.
+func Words(m proto.Message, path string) (words []string, _ error) {
+	f, v := At(m, path)
+	if f == nil || f.Message() != nil {
+		return nil, fmt.Errorf("%s has no field %.80q with a simple value", m.ProtoReflect().Descriptor().Name(), path)
+	}
+	word := func(v protoreflect.Value) string {
+		if f.Enum() != nil && f.Enum().Values().ByNumber(v.Enum()) != nil {
+			return EnumWord(f.Enum().Values().ByNumber(v.Enum()))
+		}
+		return v.String()
+	}
+	if !f.IsList() {
+		return []string{word(v)}, nil
+	}
+	for i := range v.List().Len() {
+		words = append(words, word(v.List().Get(i)))
+	}
+	return words, nil
 }

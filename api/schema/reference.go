@@ -111,3 +111,6 @@ func referringFields(d protoreflect.MessageDescriptor) (fields []referringField)
 	referring.Store(d, fields)
 	return fields
 }
+
+// ByKind reports whether the rules of the kinds handle the reference, in place of the generic write path.
+func (r Reference) ByKind() bool { return r.OnDelete == argonv1.OnDelete_ON_DELETE_BY_KIND }

@@ -134,5 +134,21 @@ func Permission(perm *argonv1.Permission, request any) *argonv1.Permission {
 	}
 	perm = proto.CloneOf(perm)
 	perm.Resource, perm.Scope, perm.Role = name, declared.GetScope(), declared.GetRole()
+	perm.Confined = min(perm.GetConfined(), declared.GetConfined())
 	return perm
+}
+
+// Pick copies the populated fields of each source to the fields of m that have the same name and type, and returns m.
+// A public message thus shows a stored field by declaring it. m shares memory with the sources.
+func Pick[M proto.Message](m M, sources ...proto.Message) M {
+	to := m.ProtoReflect()
+	for _, source := range sources {
+		for from, v := range source.ProtoReflect().Range {
+			f := to.Descriptor().Fields().ByName(from.Name())
+			if f != nil && f.Kind() == from.Kind() && (f.IsMap() || f.Message() == from.Message()) {
+				to.Set(f, v)
+			}
+		}
+	}
+	return m
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -49,7 +49,7 @@ func (a *Agent) Promise(ctx context.Context, volumeID string, d time.Duration) e
 }
 
 // MemoryInUse returns the memory usage in bytes that the guest of a machine has reported, or 0.
-func (a *Agent) MemoryInUse(m *argonv1.Machine) uint64 { return a.machines.MemoryInUse(m) }
+func (a *Agent) MemoryInUse(m *catalogv1.Machine) uint64 { return a.machines.MemoryInUse(m) }
 
 // Thawed sets the clock of a machine's guest after the supervisor has thawed the guest.
 func (a *Agent) Thawed(machineID string) { a.machines.Thawed(machineID) }

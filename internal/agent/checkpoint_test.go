@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -60,7 +61,7 @@ func (w *testCluster) tryCheckpoint(st *catalog.State, purpose argonv1.Checkpoin
 // resumeFrom resumes the stopped machine from a checkpoint the way the API does.
 func (w *testCluster) resumeFrom(id string) {
 	w.t.Helper()
-	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
+	if _, err := w.store.Machines.Update(w.t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id}
 		return nil
 	}); err != nil {
@@ -119,7 +120,7 @@ func TestCheckpointAndResume(t *testing.T) {
 func TestCheckpointOfSeveralDisks(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	for _, id := range []string{"w", "x"} {
-		v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2, Replicas: []*argonv1.Replica{
+		v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2, Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
 		}}
 		if err := w.store.Volumes.Create(t.Context(), v); err != nil {
@@ -127,7 +128,7 @@ func TestCheckpointOfSeveralDisks(t *testing.T) {
 		}
 	}
 	w.create(2, "a", "b")
-	if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+	if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Spec.VolumeIds = []string{"v", "w", "x"}
 		return nil
 	}); err != nil {
@@ -207,7 +208,7 @@ func TestRemoveMachineDuringCheckpoint(t *testing.T) {
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	w.atInstant = func(context.Context) error {
-		_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
+		_, err := w.store.Machines.Update(context.Background(), "m", func(m *catalogv1.Machine) error {
 			m.Run.Desired, m.Run.ForceStop = wantRemoved, true
 			return nil
 		})
@@ -236,7 +237,7 @@ func TestCheckpointWithoutItsDisks(t *testing.T) {
 	if asked.Checkpoints.Get(id).GetState() == cpReady {
 		t.Fatal("checkpoint is ready without its disk snapshot")
 	}
-	if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+	if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 		v.Snapshots = nil
 		return nil
 	}); err != nil {
@@ -264,7 +265,7 @@ func TestResumeCanceledDuringRestore(t *testing.T) {
 	var once sync.Once
 	w.atWake = func(g *fake.Guest) {
 		once.Do(func() {
-			_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
+			_, err := w.store.Machines.Update(context.Background(), "m", func(m *catalogv1.Machine) error {
 				m.Run.Desired = wantSuspended
 				return nil
 			})
@@ -336,7 +337,7 @@ func TestSuspendAndResume(t *testing.T) {
 		}
 		w.hosts[m.GetAssignment().GetServerId()].kill() // Restarting the former server must not affect the suspended machine.
 		w.hosts[m.GetAssignment().GetServerId()].start()
-		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 			m.Run.Desired = wantRunning
 			return nil
 		}); err != nil {
@@ -381,7 +382,7 @@ func TestCheckpointCorruptedAfterVerify(t *testing.T) {
 			w.setDesired(wantStopped)
 			w.until("stopped", unassignedInState(stateStopped))
 			w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
-			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: orStart}
 				return nil
 			}); err != nil {
@@ -415,7 +416,7 @@ func TestFailoverResumesFromCheckpoint(t *testing.T) {
 			w := newTestCluster(t, "a", "b")
 			w.create(2, "a", "b")
 			m := w.waitRunning(0)
-			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 				m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME
 				return nil
 			}); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/agent/replica"
@@ -24,7 +25,7 @@ import (
 )
 
 // allInSync reports whether the volume has exactly n replicas, all in sync.
-func allInSync(v *argonv1.Volume, n int) bool {
+func allInSync(v *catalogv1.Volume, n int) bool {
 	return len(v.GetReplicas()) == n && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return !record.InSync(r) })
 }
 
@@ -126,14 +127,14 @@ func TestMachineStopStartRemove(t *testing.T) {
 
 	w.setDesired(wantRunning)
 	w.waitRunning(m.GetAssignment().GetEpoch())
-	_, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+	_, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Run.Desired = wantRemoved
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+	_, err = w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 		v.Removing = true
 		return nil
 	})
@@ -298,9 +299,9 @@ func TestGuestThatHangsIsStopped(t *testing.T) {
 // timeout. The spoil callback makes the guest unresponsive, and the begun callback blocks until the
 // graceful stop has started.
 func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*testCluster)) {
-	for name, change := range map[string]func(*argonv1.Machine){
-		"force stop":   func(m *argonv1.Machine) { m.Run.ForceStop = true },
-		"stop timeout": func(m *argonv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
+	for name, change := range map[string]func(*catalogv1.Machine){
+		"force stop":   func(m *catalogv1.Machine) { m.Run.ForceStop = true },
+		"stop timeout": func(m *catalogv1.Machine) { m.Spec.StopTimeout = durationpb.New(time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newTestCluster(t, "a")
@@ -309,7 +310,7 @@ func testForcedStop(t *testing.T, spoil func(*fake.Guest), begun func(*testClust
 			spoil(w.hosts["a"].guest())
 			w.setDesired(wantStopped)
 			begun(w)
-			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 				change(m)
 				return nil
 			}); err != nil {
@@ -403,7 +404,7 @@ func TestGuestSeesItsDiskGrow(t *testing.T) {
 	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	guest := on.guest()
 	for _, size := range []uint64{2 << 30, 3 << 30} {
-		if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+		if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 			v.SizeBytes = size
 			return nil
 		}); err != nil {
@@ -568,7 +569,7 @@ func TestMaintenanceYieldsToConnect(t *testing.T) {
 	w.waitRunning(0)
 	w.stopAndDetach()
 	scrubbed := func(n uint64) {
-		_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+		_, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 			v.Scrub = &argonv1.Scrub{Requested: 1, Finished: n}
 			return nil
 		})
@@ -607,13 +608,13 @@ func TestReplicasCreatedFromImage(t *testing.T) {
 	w.hosts["a"].mu.Lock()
 	w.hosts["a"].images["i"] = true
 	w.hosts["a"].mu.Unlock()
-	image := &argonv1.Image{
+	image := &catalogv1.Image{
 		Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}},
 	}
 	if err := w.store.Images.Create(t.Context(), image); err != nil {
 		t.Fatal(err)
 	}
-	v := &argonv1.Volume{
+	v := &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: 2, NextReplicaId: 3, Base: &argonv1.Base{ImageId: "i"},
 		Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
@@ -631,7 +632,7 @@ func TestReplicasCreatedFromImage(t *testing.T) {
 		copies := st.Images.Get("i").GetCopies()
 		return len(copies) == 3 && !slices.ContainsFunc(copies, func(c *argonv1.ImageCopy) bool { return !c.GetReady() })
 	})
-	_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+	_, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 		v.Removing = true
 		return nil
 	})

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -17,7 +18,7 @@ import (
 // servers.
 func (w *testCluster) spareVolume(id string, on ...string) {
 	w.t.Helper()
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: gib, DesiredReplicas: uint32(len(on)), NextReplicaId: uint32(len(on) + 1)}
 	for i, s := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: s, State: argonv1.ReplicaState_REPLICA_STATE_CREATING})
 	}
@@ -27,9 +28,9 @@ func (w *testCluster) spareVolume(id string, on ...string) {
 }
 
 // updateMachine updates the machine's record the way the API does.
-func (w *testCluster) updateMachine(change func(*argonv1.Machine)) {
+func (w *testCluster) updateMachine(change func(*catalogv1.Machine)) {
 	w.t.Helper()
-	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
+	_, err := w.store.Machines.Update(w.t.Context(), "m", func(m *catalogv1.Machine) error {
 		change(m)
 		return nil
 	})
@@ -58,12 +59,12 @@ func (w *testCluster) waitForDisks(want map[string]int) {
 	})
 }
 
-func withDiskAttached(id string) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Spec.VolumeIds = append(m.Spec.VolumeIds, id) }
+func withDiskAttached(id string) func(*catalogv1.Machine) {
+	return func(m *catalogv1.Machine) { m.Spec.VolumeIds = append(m.Spec.VolumeIds, id) }
 }
 
-func withDiskDetaching(id string) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Run.Detaching = append(m.Run.Detaching, id) }
+func withDiskDetaching(id string) func(*catalogv1.Machine) {
+	return func(m *catalogv1.Machine) { m.Run.Detaching = append(m.Run.Detaching, id) }
 }
 
 // Disks are hot-plugged and unplugged while the guest runs. A disk keeps its slot across live
@@ -162,7 +163,7 @@ func TestGuestRefusesMemoryUnplug(t *testing.T) {
 	w.waitRunning(0)
 	w.setDesired(wantStopped)
 	w.until("stopped", unassignedInState(stateStopped))
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MaxCpus, m.Spec.MaxMemoryBytes = 2, 2*gib })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.MaxCpus, m.Spec.MaxMemoryBytes = 2, 2*gib })
 	w.setDesired(wantRunning)
 	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	has := func(memory uint64, detail string) {
@@ -173,10 +174,10 @@ func TestGuestRefusesMemoryUnplug(t *testing.T) {
 			return h.GetCpus() == 2 && h.GetMemoryBytes() == memory && m.GetStatus().GetDevicesDetail() == detail
 		})
 	}
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Cpus, m.Spec.MemoryBytes = 2, 2*gib })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.Cpus, m.Spec.MemoryBytes = 2, 2*gib })
 	has(2*gib, "")
 	on.guest().HoldDevices(true)
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MemoryBytes = gib })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.MemoryBytes = gib })
 	has(2*gib, hypervisor.ErrRefused.Error())
 
 	other := w.hosts[map[string]string{"a": "b", "b": "a"}[on.id]]
@@ -205,7 +206,7 @@ func TestInterruptedDiskHotplug(t *testing.T) {
 	w.create(2, "a", "b")
 	on := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
 	on.crash()
-	w.updateMachine(func(m *argonv1.Machine) {
+	w.updateMachine(func(m *catalogv1.Machine) {
 		h := record.EffectiveHardware(m)
 		h.Disks = append(h.Disks, &argonv1.Device{Id: "x", Slot: 5})
 		m.Assignment.ActiveHardware, m.Spec.VolumeIds = h, append(m.Spec.VolumeIds, "x")

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -21,7 +21,7 @@ func TestFailedGrowthIsReported(t *testing.T) {
 		}
 	}
 	guest.FailGrowth(errors.New("permission denied"))
-	if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+	if _, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 		v.SizeBytes = size
 		return nil
 	}); err != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -105,9 +106,9 @@ func TestSpecChangeWhileRunning(t *testing.T) {
 	w := newTestCluster(t, "a", "b")
 	w.create(2, "a", "b")
 	from := w.waitRunning(0).GetAssignment().GetServerId()
-	change := func(change func(*argonv1.Machine)) {
+	change := func(change func(*catalogv1.Machine)) {
 		t.Helper()
-		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error { change(m); return nil }); err != nil {
+		if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error { change(m); return nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -124,7 +125,7 @@ func TestSpecChangeWhileRunning(t *testing.T) {
 			return slices.Equal(got, want)
 		})
 	}
-	change(func(m *argonv1.Machine) {
+	change(func(m *catalogv1.Machine) {
 		m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.CloudInit = 4, 2*gib, &argonv1.CloudInit{Revision: 1}
 		m.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}, {ClusterPort: 8022, GuestPort: 22}}
 	})
@@ -137,7 +138,7 @@ func TestSpecChangeWhileRunning(t *testing.T) {
 	if s := w.hosts[to].guest().Spec(); s.CPUs != 1 || s.MemoryBytes != gib || s.Seed != "" {
 		t.Errorf("unexpected guest spec on the target: %+v", s)
 	}
-	change(func(m *argonv1.Machine) { m.Spec.Ports = m.GetSpec().GetPorts()[:1] })
+	change(func(m *catalogv1.Machine) { m.Spec.Ports = m.GetSpec().GetPorts()[:1] })
 	publishes(80)
 	w.setDesired(wantStopped)
 	w.until("stopped", unassignedInState(stateStopped))

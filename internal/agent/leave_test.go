@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -44,7 +45,7 @@ func TestLeaveAppliesTheChecksOfADrain(t *testing.T) {
 		}
 	}
 	setRole("a", argonv1.VoterRole_VOTER_ROLE_VOTER)
-	if err := w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+	if err := w.store.Volumes.Create(t.Context(), &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: 1, NextReplicaId: 2,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	}); err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -30,7 +31,7 @@ func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
 	a.tick = time.Hour
 	a.start()
 	change := func(id string, cpus int) {
-		_, err := w.store.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+		_, err := w.store.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
 			m.Spec.Cpus = uint32(cpus)
 			return nil
 		})
@@ -41,7 +42,7 @@ func TestUnrelatedChangesTriggerNoPass(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	other := &argonv1.Machine{Meta: &argonv1.Meta{Id: "other", Name: "other"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Desired: wantStopped}}
+	other := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "other", Name: "other"}, Spec: &argonv1.MachineSpec{}, Run: &catalogv1.MachineRun{Desired: wantStopped}}
 	if err := w.store.Machines.Create(t.Context(), other); err != nil {
 		t.Fatal(err)
 	}

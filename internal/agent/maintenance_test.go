@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -16,8 +17,8 @@ func TestFlattening(t *testing.T) {
 		w.hosts[s].images["i"] = true
 		w.hosts[s].mu.Unlock()
 	}
-	image := &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}}}
-	v := &argonv1.Volume{
+	image := &catalogv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}}}
+	v := &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: 2, NextReplicaId: 3, Base: &argonv1.Base{ImageId: "i"},
 		Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
@@ -31,15 +32,15 @@ func TestFlattening(t *testing.T) {
 		v := st.Volumes.Get("v")
 		return allInSync(v, 2) && v.GetReplicas()[0].GetBased() && v.GetReplicas()[1].GetBased()
 	})
-	err := w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "j", Name: "j"}})
+	err := w.store.Images.Create(t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: "j", Name: "j"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = w.store.Images.Update(t.Context(), "i", func(i *argonv1.Image) error { i.Removing = true; return nil })
+	_, err = w.store.Images.Update(t.Context(), "i", func(i *catalogv1.Image) error { i.Removing = true; return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error { v.Base.Flattening = true; return nil })
+	_, err = w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error { v.Base.Flattening = true; return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +64,7 @@ func TestRemovedSnapshotsAreDeleted(t *testing.T) {
 	h.mu.Unlock()
 	w.create(1, "a")
 	w.waitRunning(0)
-	_, err := w.store.Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+	_, err := w.store.Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 		v.NextSnapshotId = 4
 		v.Snapshots = []*argonv1.Snapshot{{Id: 2, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, ReplicaIds: []uint32{1}}}
 		return nil

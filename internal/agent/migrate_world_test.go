@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -20,7 +21,7 @@ import (
 // migrate requests a live migration of m to a server the way the API does, and returns its ID.
 func (w *testCluster) migrate(to string) (id string) {
 	w.t.Helper()
-	m, err := w.store.Machines.Update(w.t.Context(), "m", func(m *argonv1.Machine) error {
+	m, err := w.store.Machines.Update(w.t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Assignment.Migration = &argonv1.Migration{
 			Id: catalog.NewID(), ToServerId: to, Epoch: record.NextEpoch(m.GetAssignment()), Phase: preparing,
 			Since: timestamppb.Now(), Deadline: timestamppb.New(time.Now().Add(time.Hour)),
@@ -104,10 +105,10 @@ func TestMigrationFailsAtEachStep(t *testing.T) {
 			{name: "target guest dies", do: func(_ *testCluster, _, to *host) error { to.hypervisor.KillAll(); return broken }},
 			{name: "source guest dies", moves: true, do: func(_ *testCluster, from, _ *host) error { from.hypervisor.KillAll(); return broken }},
 			{name: "canceled", do: func(w *testCluster, _, _ *host) error {
-				return w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true })
+				return w.updateIfMigrating(func(m *catalogv1.Machine) { m.Assignment.Migration.Cancel = true })
 			}},
 			{name: "migration removed from the record", do: func(w *testCluster, _, _ *host) error {
-				return w.updateIfMigrating(func(m *argonv1.Machine) {
+				return w.updateIfMigrating(func(m *catalogv1.Machine) {
 					m.Assignment.LastMigration = &argonv1.MigrationReport{Id: m.GetAssignment().GetMigration().GetId(), Failure: "removed by the test"}
 					m.Assignment.Migration = nil
 				})
@@ -156,8 +157,8 @@ func (w *testCluster) setTransfer(f func(context.Context, string) error) {
 	w.transfer = f
 }
 
-func (w *testCluster) updateIfMigrating(change func(*argonv1.Machine)) error {
-	_, err := w.store.Machines.Update(context.Background(), "m", func(m *argonv1.Machine) error {
+func (w *testCluster) updateIfMigrating(change func(*catalogv1.Machine)) error {
+	_, err := w.store.Machines.Update(context.Background(), "m", func(m *catalogv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
 			return catalog.ErrUnchanged
 		}
@@ -270,7 +271,7 @@ func TestMigrationAbortedDuringDetach(t *testing.T) {
 	id := w.migrate("c")
 	<-hold.began
 	volumes.holdAfterDetach.Store(nil)
-	if err := w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }); err != nil {
+	if err := w.updateIfMigrating(func(m *catalogv1.Machine) { m.Assignment.Migration.Cancel = true }); err != nil {
 		t.Fatal(err)
 	}
 	w.until("migration aborted", func(st *catalog.State) bool {
@@ -368,7 +369,7 @@ func TestArrivalIsRecordedLater(t *testing.T) {
 		return st.Machines.Get("m").GetAssignment().GetLastMigration().GetResumed() != nil
 	})
 	to.stopDaemon()
-	_, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+	_, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Assignment.LastMigration.Resumed = nil
 		return nil
 	})
@@ -393,7 +394,7 @@ func TestMigrationTakesTooLong(t *testing.T) {
 			return nil
 		}
 		// Make the deadline expire.
-		if err := w.updateIfMigrating(func(m *argonv1.Machine) { m.Assignment.Migration.Deadline = timestamppb.Now() }); err != nil {
+		if err := w.updateIfMigrating(func(m *catalogv1.Machine) { m.Assignment.Migration.Deadline = timestamppb.Now() }); err != nil {
 			return err
 		}
 		<-ctx.Done()
@@ -414,7 +415,7 @@ func TestMigrationWithClockSkew(t *testing.T) {
 	w.create(2, "a", "b")
 	w.waitRunning(0)
 	hoursAgo := time.Now().Add(-3 * time.Hour)
-	m, err := w.store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+	m, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 		workload.RequestMigration(m.Assignment, catalog.NewID(), "c", hoursAgo, time.Hour)
 		return nil
 	})

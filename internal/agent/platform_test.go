@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -46,7 +47,7 @@ func TestWatchdogActions(t *testing.T) {
 		s := st.Machines.Get("m").GetStatus()
 		return s.GetState() == stateRunning && s.GetStarts() == 2
 	})
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{Watchdog: argonv1.Watchdog_WATCHDOG_STOP} })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.Model = &argonv1.Model{Watchdog: argonv1.Watchdog_WATCHDOG_STOP} })
 	w.hosts["a"].catchUp()
 	w.hosts["a"].guest().Set(hypervisor.Status{State: hypervisor.Crashed, Reason: hypervisor.ByWatchdog})
 	w.until("stopped by the watchdog", func(st *catalog.State) bool {
@@ -64,7 +65,7 @@ func TestMachineVersionIsPinned(t *testing.T) {
 	for _, want := range []string{"7.2", "10.0"} {
 		w.stopAndDetach()
 		if want == "10.0" {
-			w.updateMachine(func(m *argonv1.Machine) { m.MachineVersion = "" })
+			w.updateMachine(func(m *catalogv1.Machine) { m.MachineVersion = "" })
 		}
 		w.setDesired(argonv1.DesiredState_DESIRED_STATE_RUNNING)
 		epoch = w.waitRunning(epoch).GetAssignment().GetEpoch()
@@ -90,7 +91,7 @@ func TestNoFallbackFromKVM(t *testing.T) {
 	w.until("refused by the controller", func(st *catalog.State) bool {
 		return refused(st) && st.Machines.Get("m").GetAssignment().GetServerId() == ""
 	})
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.Acceleration = argonv1.Acceleration_ACCELERATION_TCG })
 	w.waitRunning(0)
 }
 
@@ -99,7 +100,7 @@ func withPauseTimeout(t *testing.T) *testCluster {
 	w := newTestCluster(t, "a", "b", "c")
 	w.create(2, "a", "b")
 	h := w.hosts[w.waitRunning(0).GetAssignment().GetServerId()]
-	w.updateMachine(func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Assignment.ActiveHardware.MemoryBytes = 1<<20, 1<<20 })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Spec.MemoryBytes, m.Assignment.ActiveHardware.MemoryBytes = 1<<20, 1<<20 })
 	w.pauseTimeout = time.Millisecond
 	h.restartDaemon()
 	return w

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -13,11 +14,11 @@ import (
 // hook.
 type fakeNetworks struct{ *host }
 
-func (fakeNetworks) Plug(*argonv1.Machine, *argonv1.NetworkInterface, hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (fakeNetworks) Plug(*catalogv1.Machine, *argonv1.NetworkInterface, hypervisor.NetworkKind) (hypervisor.Network, error) {
 	return hypervisor.Network{}, errors.New("no networks in this test")
 }
 
-func (r fakeNetworks) Release(*argonv1.Machine) error {
+func (r fakeNetworks) Release(*catalogv1.Machine) error {
 	return r.cluster.onTransferStep(context.Background(), "release")
 }
 

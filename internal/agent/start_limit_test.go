@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -22,9 +23,9 @@ func TestStartLimit(t *testing.T) {
 	machines := []string{"m1", "m2", "m3"}
 	txn := w.store.Txn()
 	for _, id := range machines {
-		txn.Create(&argonv1.Machine{
+		txn.Create(&catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
-			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1},
+			Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1},
 		})
 	}
 	if err := txn.Commit(t.Context()); err != nil {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -138,7 +139,7 @@ func (w *testCluster) join(name string) {
 // create creates machine m with one volume v the way the API does.
 func (w *testCluster) create(replicas uint32, on ...string) {
 	w.t.Helper()
-	v := &argonv1.Volume{
+	v := &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: gib, DesiredReplicas: replicas, NextReplicaId: uint32(len(on) + 1),
 	}
 	for i, s := range on {
@@ -146,9 +147,9 @@ func (w *testCluster) create(replicas uint32, on ...string) {
 			Id: uint32(i + 1), ServerId: s, State: argonv1.ReplicaState_REPLICA_STATE_CREATING,
 		})
 	}
-	m := &argonv1.Machine{
+	m := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib, VolumeIds: []string{"v"}, Acceleration: argonv1.Acceleration_ACCELERATION_UNSPECIFIED},
-		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}
 	if err := w.store.Txn().Create(v).Create(m).Commit(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -158,7 +159,7 @@ func (w *testCluster) create(replicas uint32, on ...string) {
 // setDesired sets the machine's desired state.
 func (w *testCluster) setDesired(wanted argonv1.DesiredState) {
 	w.t.Helper()
-	w.updateMachine(func(m *argonv1.Machine) { m.Run.Desired = wanted })
+	w.updateMachine(func(m *catalogv1.Machine) { m.Run.Desired = wanted })
 }
 
 // until waits until the catalog satisfies ok.
@@ -168,7 +169,7 @@ func (w *testCluster) until(what string, ok func(*catalog.State) bool) *catalog.
 }
 
 // waitRunning waits until the machine is running in an epoch greater than the given one.
-func (w *testCluster) waitRunning(after uint64) *argonv1.Machine {
+func (w *testCluster) waitRunning(after uint64) *catalogv1.Machine {
 	w.t.Helper()
 	return w.until("running", func(st *catalog.State) bool {
 		s := st.Machines.Get("m").GetStatus()
@@ -357,7 +358,7 @@ func (g *fakeGate) Allowed(int64) bool {
 
 type fakePorts struct{}
 
-func (fakePorts) Open(_ context.Context, m *argonv1.Machine, _ string) ([]hypervisor.Port, error) {
+func (fakePorts) Open(_ context.Context, m *catalogv1.Machine, _ string) ([]hypervisor.Port, error) {
 	var ports []hypervisor.Port
 	for _, p := range m.GetSpec().GetPorts() {
 		ports = append(ports, hypervisor.Port{HostAddress: "127.0.0.1", HostPort: 1, GuestPort: int(p.GetGuestPort())})
@@ -369,7 +370,7 @@ func (fakePorts) Close(string) {}
 
 type fakeSeeds struct{}
 
-func (fakeSeeds) Write(_ context.Context, dir string, m *argonv1.Machine) (string, error) {
+func (fakeSeeds) Write(_ context.Context, dir string, m *catalogv1.Machine) (string, error) {
 	return filepath.Join(dir, m.GetMeta().GetName()), nil
 }
 
@@ -545,7 +546,7 @@ func (i *fakeImages) Has(_ context.Context, id string) (bool, error) {
 
 func (*fakeImages) RemoveTree(context.Context, string) error { return nil }
 
-func (i *fakeImages) Fetch(_ context.Context, image *argonv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {
+func (i *fakeImages) Fetch(_ context.Context, image *catalogv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {
 	source := i.cluster.hosts[from[0].GetMeta().GetId()]
 	source.mu.Lock()
 	has := source.images[image.GetMeta().GetId()]
@@ -567,7 +568,7 @@ func (i *fakeImages) Remove(_ context.Context, id string) error {
 }
 
 // contentOf returns a volume's data, which is shared by all servers.
-func (w *testCluster) contentOf(v *argonv1.Volume) *volumetest.MemDevice {
+func (w *testCluster) contentOf(v *catalogv1.Volume) *volumetest.MemDevice {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	id := v.GetMeta().GetId()
@@ -606,7 +607,7 @@ func (f *fakeVolumes) Attach(ctx context.Context, req volume.AttachRequest) (vol
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	v, err := f.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
+	v, err := f.store.Volumes.Update(ctx, req.VolumeID, func(v *catalogv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
 			return fmt.Errorf("epoch %d, not %d: %w", v.GetEpoch(), req.Epoch, reconcile.ErrStale)
 		}
@@ -650,7 +651,7 @@ func (f *fakeVolumes) JoinSnapshot(ctx context.Context, group string, _ int, sto
 		return nil
 	}
 	for id := range w.view.State().Volumes.All() {
-		_, err := f.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		_, err := f.store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 			err := catalog.ErrUnchanged
 			for _, s := range v.GetSnapshots() {
 				if s.GetGroup() == group {
@@ -695,7 +696,7 @@ func (s *fakeStandby) Err() error { return nil }
 
 func (s *fakeStandby) Device() device.Device { return nil }
 
-func (s *fakeStandby) Status() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} }
+func (s *fakeStandby) Status() *argonv1.PrimaryStatus { return &argonv1.PrimaryStatus{} }
 
 func (s *fakeStandby) Abandon() { s.once.Do(func() { close(s.done) }) }
 
@@ -791,7 +792,7 @@ func (a *fakeAttachment) serve(ctx context.Context) {
 
 func (a *fakeAttachment) propose(ctx context.Context, release bool) error {
 	w := a.volumes.host.cluster
-	_, err := a.volumes.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
+	_, err := a.volumes.store.Volumes.Update(ctx, a.id, func(v *catalogv1.Volume) error {
 		var set []mirror.Member
 		same, stay := true, 0
 		for _, r := range v.GetReplicas() {
@@ -843,13 +844,13 @@ func (a *fakeAttachment) Detach(ctx context.Context) error {
 
 func (a *fakeAttachment) Abandon() { a.end(mirror.ErrAbandoned) }
 
-func (a *fakeAttachment) Status() *argonv1.VolumeStatus {
+func (a *fakeAttachment) Status() *argonv1.PrimaryStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.full {
-		return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_FULL, Detail: "a replica's disk is full"}
+		return &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_FULL, Detail: "a replica's disk is full"}
 	}
-	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+	return &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }
 
 func (a *fakeAttachment) setFull(full bool) {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/resource/reference"
 )
 
@@ -75,8 +76,8 @@ func read(t *testing.T, text string) *Document {
 // The comparison with a resource covers only the fields that the YAML document sets. After the
 // document is merged into the resource, no differences remain.
 func TestCompare(t *testing.T) {
-	have := &argonv1.CreateAppRequest{
-		Name: "web", Labels: map[string]string{"role": "web"},
+	have := &argonv1.App{
+		Meta: &argonv1.Meta{Name: "web", Labels: map[string]string{"role": "web"}},
 		Spec: &argonv1.AppSpec{Instances: 2, Volumes: []*argonv1.AppVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Template: &argonv1.MachineSpec{
 			MemoryBytes: 256 << 20, Container: &argonv1.Container{
 				ImageId: "app", Environment: []string{"A=1"}, Health: &argonv1.HealthCheck{Port: 80},
@@ -119,7 +120,7 @@ func TestCompare(t *testing.T) {
 func TestText(t *testing.T) {
 	d := read(t, "kind: machine\nname: a\nspec:\n  cloudInit:\n    userData: |\n      #cloud-config\n      packages: [git]\n")
 	want := "#cloud-config\npackages: [git]\n"
-	if got := string(d.Request.(*argonv1.CreateMachineRequest).GetSpec().GetCloudInit().GetUserData()); got != want {
+	if got := string(d.Request.(*argonv1.Machine).GetSpec().GetCloudInit().GetUserData()); got != want {
 		t.Errorf("user data = %q, want %q", got, want)
 	}
 }
@@ -144,7 +145,7 @@ func FuzzRead(f *testing.F) {
 		list, _ := Read("f", data, sizes)
 		for _, d := range list {
 			d.Changes(d.Request)
-			d.Merge(request(d.Kind))
+			d.Merge(schema.New(schema.KindOf(d.Request)))
 			reference.All(d.Request)
 		}
 	})

@@ -34,12 +34,10 @@ type Change struct {
 
 func (c Change) String() string { return fmt.Sprintf("%s %s → %s", c.Field, c.From, c.To) }
 
-// Changes returns the fields in which a resource differs from the document. The "have" argument
-// describes the resource's current state, in the form of a create request.
+// Changes returns the fields in which a resource differs from the document.
 func (d *Document) Changes(have proto.Message) []Change {
 	var list []Change
-	root := fieldPath{hasSecrets: schema.KindOf(have) != ""}
-	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), root, func(c Change) {
+	compare(d.present, d.Request.ProtoReflect(), have.ProtoReflect(), fieldPath{}, func(c Change) {
 		c.Field = strings.TrimPrefix(c.Field, "meta.") // See nestFields.
 		list = append(list, c)
 	})
@@ -52,8 +50,6 @@ type fieldPath struct {
 	// inList is set if the field is inside a list. The field mask then names the whole list rather
 	// than an element.
 	inList bool
-	// hasSecrets is set within a resource whose current secrets are known.
-	hasSecrets bool
 }
 
 func (p fieldPath) join(field, mask string) fieldPath {
@@ -69,7 +65,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		inside, ok := present[string(f.Name())]
-		if !ok || schema.IsSecret(f) && !in.hasSecrets && !slices.Contains(comparedCredentials, f.FullName()) {
+		if !ok {
 			continue
 		}
 		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
@@ -84,7 +80,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 				one := comparedFields(inside.([]any)[i], f.Message())
 				compare(one, w.List().Get(i).Message(), h.List().Get(i).Message(), at.join(fmt.Sprintf("[%d].", i), "."), differs)
 			}
-		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(w.Message())):
+		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(h.Message())):
 			one, _ := inside.(map[string]any)
 			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
 		case isMessage(f) || !same(f, w, h), at.inList && f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
@@ -221,6 +217,3 @@ func sameKeys(a, b protoreflect.Message) bool {
 		return !same(f, a.Get(f), b.Get(f))
 	})
 }
-
-// comparedCredentials lists the secret fields of create requests whose current values a State holds.
-var comparedCredentials = []protoreflect.FullName{"argon.v1.SetRegistryRequest.password"}

@@ -25,7 +25,7 @@ const ConvertedSuffix = " (converted)"
 // isComposeService reports whether a document was converted from a service. An export of the
 // resulting app has the label too, but not the directive.
 func (d *Document) isComposeService() bool {
-	return d.directives.Replace && labelsOf(d.Request)[ComposeProjectLabel] != ""
+	return d.directives.Replace && d.Request.GetMeta().GetLabels()[ComposeProjectLabel] != ""
 }
 
 // explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
@@ -54,7 +54,7 @@ func (p *State) explainComposeConflict(st *catalog.State, desired []*Document, s
 // checkComposeOwner keeps a Compose project from taking over another resource with the same name.
 // Storage and networks without an owner are adopted, so that users can prepare them in advance.
 func (p *State) checkComposeOwner(d *Document) error {
-	project, meta := labelsOf(d.Request)[ComposeProjectLabel], p.meta[d.Object]
+	project, meta := d.Request.GetMeta().GetLabels()[ComposeProjectLabel], p.meta[d.Object]
 	switch owner := meta.GetLabels()[ComposeProjectLabel]; {
 	case project == "" || meta == nil || owner == project:
 		return nil
@@ -69,7 +69,7 @@ func (p *State) checkComposeOwner(d *Document) error {
 // checkComposeStorage refuses to turn a Compose volume from a volume into a share or back. The
 // services would start with an empty directory in place of their data.
 func (p *State) checkComposeStorage(d *Document) error {
-	name := labelsOf(d.Request)[ComposeVolumeLabel]
+	name := d.Request.GetMeta().GetLabels()[ComposeVolumeLabel]
 	if name == "" || p.meta[d.Object] != nil {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (p *State) checkComposeStorage(d *Document) error {
 		switch {
 		case meta.GetLabels()[ComposeVolumeLabel] != name || key.Kind == d.Kind ||
 			slices.Contains(meta.GetInheritedLabels(), ComposeVolumeLabel):
-		case key.Kind == kindShare:
+		case key.Kind == catalog.KindShare:
 			return fmt.Errorf("the data is in %s: to keep using the share, set x-argon.shared to true for the volume", key)
 		default:
 			return fmt.Errorf("the data is in %s, which only one instance can mount: create the share and copy the data first, or add :ro to a bind mount", key)
@@ -91,7 +91,7 @@ func (p *State) checkComposeStorage(d *Document) error {
 func (p *State) composeOrphans(desired []*Document) (orphans []resource.Object) {
 	projects, declared := map[string]bool{}, map[resource.Object]bool{}
 	for _, d := range desired {
-		projects[labelsOf(d.Request)[ComposeProjectLabel]], declared[d.Object] = true, true
+		projects[d.Request.GetMeta().GetLabels()[ComposeProjectLabel]], declared[d.Object] = true, true
 	}
 	for key, meta := range p.meta {
 		project := meta.GetLabels()[ComposeProjectLabel]
@@ -107,7 +107,7 @@ func (p *State) composeOrphans(desired []*Document) (orphans []resource.Object) 
 // no DNS, and returns warnings. The converter cannot know the type of an external network.
 func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
 	for _, d := range desired {
-		app, _ := d.Request.(*argonv1.CreateAppRequest)
+		app, _ := d.Request.(*argonv1.App)
 		for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
 			key := object(catalog.KindNetwork, nic.GetNetworkId())
 			own, _ := p.resources[key].(*argonv1.Network) // nil for a shared network, which is bridged
@@ -125,10 +125,10 @@ func (p *State) composeStateChanges(d *Document) (changes []Change) {
 	if !d.isComposeService() {
 		return nil
 	}
-	if p.halted[d.Object] {
+	if isHalted(p.resources[d.Object].(*argonv1.App)) {
 		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
 	}
-	for _, use := range p.resources[d.Object].(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetSecrets() {
+	for _, use := range p.resources[d.Object].(*argonv1.App).GetSpec().GetTemplate().GetContainer().GetSecrets() {
 		s, _ := p.resources[object(catalog.KindSecret, use.GetName())].(*argonv1.Secret)
 		if latest := s.GetStatus().GetVersion(); use.GetVersion() < latest {
 			changes = append(changes, Change{

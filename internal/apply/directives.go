@@ -11,11 +11,12 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Directives are the keys of a document that control how it is applied. They are not part of the
-// create request.
+// resource.
 type Directives struct {
 	// Replace resets the fields of an app's spec that the document omits.
 	Replace bool
@@ -72,10 +73,10 @@ func allFields(m protoreflect.Message) map[string]any {
 	return present
 }
 
-// Encode returns the document for a create request, starting with a separator. Unlike an export,
+// Encode returns the document of a resource, starting with a separator. Unlike an export,
 // the document of a secret includes its value, if the request has one.
-func Encode(request proto.Message, d Directives) ([]byte, error) {
-	i := slices.IndexFunc(kinds, func(k kind) bool { return proto.MessageName(k.request) == proto.MessageName(request) })
+func Encode(request schema.Object, d Directives) ([]byte, error) {
+	i := slices.IndexFunc(kinds, func(k kind) bool { return k.resource == schema.KindOf(request) })
 	if i < 0 {
 		return nil, fmt.Errorf("encode %s: not a document kind", proto.MessageName(request))
 	}

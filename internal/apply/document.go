@@ -2,7 +2,7 @@
 // cluster, and plans and executes the creations, updates and removals in dependency order. It also
 // exports resources as documents.
 //
-// A document consists of a resource's create request plus a "kind" field. Fields that the document
+// A document consists of a kind, a name, labels and a spec. Fields that the document
 // omits keep their current values. Every change goes through an operation of package resource, which
 // validates the change. The client is responsible for reading files, importing images and showing
 // progress.
@@ -19,7 +19,6 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
@@ -27,14 +26,6 @@ import (
 	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
-
-// request returns an empty create request for a kind, or nil if the kind is unknown.
-func request(kind string) proto.Message {
-	if k := kindNamed(kind); k != nil {
-		return k.request.ProtoReflect().New().Interface()
-	}
-	return nil
-}
 
 // Document is the desired state of one resource.
 type Document struct {
@@ -45,8 +36,8 @@ type Document struct {
 	// pull is the policy for the document's container image.
 	pull argonv1.PullPolicy
 	resource.Object
-	// Request is the resource's create request.
-	Request proto.Message
+	// Request has the meta and the spec that the document asks for.
+	Request schema.Object
 	// present holds the fields that the document sets, by schema name, including nested fields.
 	present    map[string]any
 	directives Directives
@@ -155,10 +146,10 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 		return nil, errors.New("document must be a map of fields, such as kind: app")
 	}
 	kind, _ := fields["kind"].(string)
-	d := &Document{Object: resource.Object{Kind: kind}, Request: request(kind)}
-	if d.Request == nil {
+	if kindNamed(kind) == nil {
 		return nil, fmt.Errorf("invalid kind %v (want one of %s)", fields["kind"], strings.Join(Kinds, ", "))
 	}
+	d := &Document{Object: resource.Object{Kind: kind}, Request: schema.New(kindNamed(kind).resource)}
 	delete(fields, "kind")
 	if d.Name, _ = fields["name"].(string); d.Name == "" {
 		return nil, fmt.Errorf("%s: name is required", kind)
@@ -166,10 +157,8 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if d.directives, err = takeDirectives(kind, fields); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
-	if r, ok := d.Request.(schema.Object); ok {
-		if fields, err = nestFields(r, fields); err != nil {
-			return nil, fmt.Errorf("%s: %w", d, err)
-		}
+	if fields, err = nestFields(d.Request, fields); err != nil {
+		return nil, fmt.Errorf("%s: %w", d, err)
 	}
 	t := translator{sizes}
 	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
@@ -187,7 +176,7 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 		return nil, fmt.Errorf("%.100s: %w", d, err)
 	}
 	if d.directives.Replace {
-		d.present["spec"] = allFields(d.Request.(*argonv1.CreateAppRequest).GetSpec().ProtoReflect())
+		d.present["spec"] = allFields(schema.Spec(d.Request).ProtoReflect())
 	}
 	omitClusterFields(kind, d.present, d.Request.ProtoReflect(), "")
 	return d, nil
@@ -212,7 +201,7 @@ func Sort(list []*Document) error {
 // first allow it to join.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
-	if g, ok := d.Request.(*argonv1.CreateAppRequest); ok {
+	if g, ok := d.Request.(*argonv1.App); ok {
 		if group := g.GetSpec().GetTemplate().GetContainer().GetMessagingGroup(); group != "" && group != d.Name {
 			rank++
 		}

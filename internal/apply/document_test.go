@@ -54,7 +54,10 @@ func TestPruneRefusesEmptyFile(t *testing.T) {
 // YAML scalars and merge keys ("<<") are interpreted as in Kubernetes manifests, except that
 // mapping keys are always strings.
 func TestReadYAMLForms(t *testing.T) {
-	want := &argonv1.CreateVolumeRequest{Name: "a", On: "s1", SizeBytes: 1e9, Replicas: 3, Trust: true, Labels: map[string]string{"1": "2026-01-02", "b": "hi"}}
+	want := &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "a", Labels: map[string]string{"1": "2026-01-02", "b": "hi"}},
+		Spec: &argonv1.VolumeSpec{On: "s1", SizeBytes: 1e9, Replicas: 3, Trust: true},
+	}
 	d := read(t, "{<<: [{kind: volume, replicas: 1}, {kind: app}], name: a, on: s1, sizeBytes: 1e9, replicas: 0x3, trust: yes, labels: {1: 2026-01-02, b: !!binary aGk=}}")
 	if !proto.Equal(d.Request, want) {
 		t.Errorf("got %v, want %v", d.Request, want)

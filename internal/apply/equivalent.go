@@ -121,9 +121,10 @@ var outputOnly = []protoreflect.FullName{"argon.v1.SecretRef.version", "argon.v1
 func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
-		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).defaulted, prefix+name)
+		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).computed, prefix+name)
+		createOnly := schema.IsCreateOnly(f) || slices.Contains(kindNamed(kind).createOnly, prefix+name)
 		switch {
-		case slices.Contains(outputOnly, f.FullName()), schema.IsCreateOnly(f), computed && isZero(m, f):
+		case slices.Contains(outputOnly, f.FullName()), createOnly, computed && isZero(m, f):
 			delete(present, name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)

@@ -17,7 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // ListDocuments exports one page of resources as documents.
@@ -43,8 +42,7 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 			return false
 		}
 		listed := e.name == req.GetName() ||
-			req.GetName() == "" && (e.kind.name() != catalog.KindVolume ||
-				!now.partOfMachine(e.name) && !now.shareVolumes[e.name])
+			req.GetName() == "" && (e.kind.name() != catalog.KindVolume || !now.implied[e.name])
 		return listed && resource.HasLabels(e.labels, req.GetSelector())
 	})
 	if err != nil {
@@ -88,7 +86,7 @@ func (p *State) listEntries(string) iter.Seq2[string, listEntry] {
 	return func(yield func(string, listEntry) bool) {
 		for i, k := range kinds {
 			for _, name := range p.namesOf(k.name()) {
-				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, labelsOf(p.resources[object(k.name(), name)])}) {
+				if !yield(fmt.Sprintf("%02d/%s", i, name), listEntry{k, name, p.resources[object(k.name(), name)].GetMeta().GetLabels()}) {
 					return
 				}
 			}
@@ -109,10 +107,7 @@ func (p *State) namesOf(kind string) (names []string) {
 
 // export returns the YAML document of a resource.
 func (p *State) export(k kind, name string) (string, error) {
-	request := proto.Clone(p.resources[object(k.name(), name)])
-	if k.export != nil {
-		k.export(p, request)
-	}
+	request := p.resources[object(k.name(), name)]
 	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeDocument(request)...))
 	if err != nil {
 		return "", fmt.Errorf("export %s %s: %w", k.name(), name, err)
@@ -120,73 +115,10 @@ func (p *State) export(k kind, name string) (string, error) {
 	return string(text), nil
 }
 
-func (p *State) exportVolume(request proto.Message) {
-	out := request.(*argonv1.CreateVolumeRequest)
-	v := p.volumes[out.GetName()]
-	out.Image = p.imageName(v)
-	if !driver.Of(v).Local {
-		out.Store = argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED // The store's name or the replica count implies it.
-	}
-	if driver.Of(v).Local {
-		out.On = p.names[object(catalog.KindServer, driver.Home(v))]
-	}
-}
-
-// imageName returns the name of the image that a volume was created from, or "".
-func (p *State) imageName(v *argonv1.Volume) string {
-	if v.GetImageId() == "" {
-		return ""
-	}
-	return p.names[object(catalog.KindImage, v.GetImageId())]
-}
-
-// exportMachine adjusts a machine's create request for export. Some volumes were created together
-// with the machine. exportMachine removes them from the list of existing volumes, and describes
-// them as the original create request did.
-func (p *State) exportMachine(request proto.Message) {
-	out := request.(*argonv1.CreateMachineRequest)
-	disk, image := p.bootDisk(out.GetName())
-	spec := out.GetSpec()
-	spec.VolumeIds = slices.DeleteFunc(spec.GetVolumeIds(), func(v string) bool {
-		mounted := slices.ContainsFunc(out.GetVolumes(), func(m *argonv1.AppVolume) bool { return m.GetName() == v })
-		return mounted || p.partOfMachine(v)
-	})
-	if disk != nil {
-		out.Image, out.DiskBytes, out.Replicas, out.Storage = image, disk.GetSizeBytes(), driver.ReplicasOf(disk), driver.StorageOf(disk)
-		if spec.GetContainer() != nil {
-			spec.Container.ImageId = image
-		}
-	}
-}
-
-// bootDisk returns the disk that was created together with a machine, and the name of that disk's
-// image. It returns nil if there is no such disk or the image no longer exists.
-func (p *State) bootDisk(machine string) (disk *argonv1.Volume, image string) {
-	m, _ := p.resources[object(catalog.KindMachine, machine)].(*argonv1.CreateMachineRequest)
-	disks := m.GetSpec().GetVolumeIds()
-	i := slices.IndexFunc(disks, func(v string) bool { return !p.auxiliary[v] })
-	if i < 0 || p.ownerOf(disks[i]) != machine {
-		return nil, ""
-	}
-	disk = p.volumes[disks[i]]
-	if image = p.imageName(disk); image == "" {
-		return nil, ""
-	}
-	return disk, image
-}
-
-// partOfMachine reports whether the volume belongs to a machine and would be created by applying
-// that machine's exported document.
-func (p *State) partOfMachine(volume string) bool {
-	owner := p.ownerOf(volume)
-	disk, _ := p.bootDisk(owner)
-	return owner != "" && (p.auxiliary[volume] || disk == p.volumes[volume])
-}
-
 // exported reports whether a field belongs in an exported document. It returns false for
 // credentials and for fields that only the cluster sets.
 func exported(f protoreflect.FieldDescriptor) bool {
-	return !schema.IsSecret(f) && !slices.Contains(outputOnly, f.FullName()) && f.FullName() != "argon.v1.MachineSpec.cloud_init"
+	return !schema.IsSecret(f) && !slices.Contains(outputOnly, f.FullName())
 }
 
 // encodeMessage is the inverse of translator.message. It omits unset fields.
@@ -227,7 +159,7 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 		return encodeMessage(v.Message())
 	case protoreflect.EnumKind:
 		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil {
-			return enumWord(value)
+			return schema.EnumWord(value)
 		}
 	case protoreflect.BytesKind:
 		return string(v.Bytes())

@@ -6,14 +6,16 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // Every field path in this package must name a real field. The paths are strings, so the compiler
 // does not notice when a field is renamed.
 func TestFieldPathsExist(t *testing.T) {
 	for _, k := range kinds {
-		for _, path := range slices.Concat(k.changeable, k.createOnly, k.defaulted) {
-			message := k.request.ProtoReflect().Descriptor()
+		for _, path := range slices.Concat(k.createOnly, k.computed) {
+			message := schema.New(k.resource).ProtoReflect().Descriptor()
 			for name := range strings.SplitSeq(path, ".") {
 				field := message.Fields().ByName(protoreflect.Name(name))
 				if field == nil {

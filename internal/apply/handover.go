@@ -7,8 +7,11 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -19,19 +22,19 @@ import (
 
 // appSpec returns the desired spec of a step's app, or nil for another kind.
 func (s Step) appSpec() *argonv1.AppSpec {
-	app, _ := s.desired.(*argonv1.CreateAppRequest)
+	app, _ := s.desired.(*argonv1.App)
 	return app.GetSpec()
 }
 
 // takesPort reports whether the step of another app publishes one of app's ports.
-func takesPort(steps []Step, app *argonv1.App, port *argonv1.PublishedPort) bool {
+func takesPort(steps []Step, app *catalogv1.App, port *argonv1.PublishedPort) bool {
 	return slices.ContainsFunc(steps, func(s Step) bool {
 		return s.Name != app.GetMeta().GetName() && workload.Publishes(s.appSpec().GetTemplate(), port)
 	})
 }
 
 // mountsVolumeOf reports whether a step's app mounts a volume that app reserves.
-func (s Step) mountsVolumeOf(st *catalog.State, app *argonv1.App) bool {
+func (s Step) mountsVolumeOf(st *catalog.State, app *catalogv1.App) bool {
 	return slices.ContainsFunc(s.appSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		return appplan.Reserves(st, app, appplan.VolumeName(v, 1))
 	})
@@ -67,7 +70,7 @@ func removeBlockers(st *catalog.State, steps []Step, removals []*argonv1.PruneSt
 
 // interimApp returns a step's app with the part of its update that other steps depend on, or nil if there is
 // no such part. The app releases the ports that move to other apps, and awaits the new jobs that need its volumes.
-func interimApp(st *catalog.State, s Step, steps []Step) *argonv1.App {
+func interimApp(st *catalog.State, s Step, steps []Step) *catalogv1.App {
 	old := catalog.NamedIn(&st.Apps, st.Project(), s.Name)
 	if old == nil || s.appSpec() == nil {
 		return nil
@@ -117,13 +120,16 @@ func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
 		if app == nil {
 			continue
 		}
-		req := &argonv1.SetAppRequest{Name: s.Name, Spec: app.GetSpec(), Revision: s.revision}
-		res, err := mutate(now.pin(ctx, s), c, c.Apps.SetApp, req)
+		req := &argonv1.UpdateResourceRequest{
+			Resource:   schema.Wrap(&argonv1.App{Meta: &argonv1.Meta{Name: s.Name, Revision: s.revision}, Spec: app.GetSpec()}),
+			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{schema.SpecPath}},
+		}
+		res, err := mutate(now.pin(ctx, s), c, c.Resources.UpdateResource, req)
 		if err != nil {
 			return err
 		}
-		steps[i].revision = res.GetApp().GetApp().GetMeta().GetRevision()
-		if revision := res.GetApp().GetApp().GetRevision(); revision != app.GetRevision() {
+		steps[i].revision = res.GetResource().GetApp().GetMeta().GetRevision()
+		if revision := res.GetResource().GetApp().GetStatus().GetRevision(); revision != app.GetRevision() {
 			steps[i].interim = revision
 		}
 		if err := c.awaitPortRelease(ctx, app, steps); err != nil {
@@ -134,7 +140,7 @@ func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
 }
 
 // awaitPortRelease waits until no instance of app publishes a port that another step needs.
-func (c Service) awaitPortRelease(ctx context.Context, app *argonv1.App, steps []Step) error {
+func (c Service) awaitPortRelease(ctx context.Context, app *catalogv1.App, steps []Step) error {
 	perInstance := appplan.UpdateDeadline(app.GetSpec()) + app.GetSpec().GetTemplate().GetStopTimeout().AsDuration()
 	instances := len(appplan.Slots(c.Env.CachedState(ctx), app)) + 1 // The update may start a surge instance.
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(instances)*perInstance)

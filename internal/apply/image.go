@@ -20,7 +20,7 @@ const maxLookups = 8
 
 // appContainer returns the container of an app's document, or nil if the document names no image.
 func (d *Document) appContainer() *argonv1.Container {
-	g, _ := d.Request.(*argonv1.CreateAppRequest)
+	g, _ := d.Request.(*argonv1.App)
 	if c := g.GetSpec().GetTemplate().GetContainer(); c.GetImageId() != "" {
 		return c
 	}
@@ -102,4 +102,29 @@ func (c Service) pullImage(ctx context.Context, s Step, report *argonv1.ApplyRes
 	s.setImage(res.GetImage().GetMeta().GetName())
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	return nil
+}
+
+// normalizeRegistry gives a registry's document the name under which the login is stored.
+func (d *Document) normalizeRegistry() error {
+	req, ok := d.Request.(*argonv1.Registry)
+	if !ok {
+		return nil
+	}
+	host, err := image.ParseRegistry(d.Name)
+	if err != nil {
+		return fmt.Errorf("%s: %w", d.Where, err)
+	}
+	d.Name, req.Meta.Name = host, host
+	return nil
+}
+
+// declaredLogins returns the logins that the documents define in full, by host.
+func declaredLogins(desired []*Document) map[string]image.Login {
+	logins := map[string]image.Login{}
+	for _, d := range desired {
+		if r, ok := d.Request.(*argonv1.Registry); ok && r.GetSpec().GetPassword() != "" {
+			logins[d.Name] = images.LoginOf(r.GetSpec())
+		}
+	}
+	return logins
 }

@@ -8,13 +8,13 @@ import (
 )
 
 func TestEveryCatalogKindIsDescribed(t *testing.T) {
-	// These kinds are not configuration, and no document refers to them.
-	described := []string{catalog.KindCheckpoint, catalog.KindCredential, catalog.KindTask, catalog.KindBackupJob}
-	for _, k := range slices.Concat(kinds, referencedKinds) {
-		described = append(described, k.record)
+	// These kinds are not configuration.
+	described := []string{catalog.KindCheckpoint, catalog.KindCredential, catalog.KindTask, catalog.KindBackupJob, catalog.KindImage, catalog.KindServer}
+	for _, k := range kinds {
+		described = append(described, catalog.StoredAs(k.resource))
 	}
 	described = slices.Compact(slices.Sorted(slices.Values(described))) // apps and shares have the same record
 	if want := slices.Sorted(slices.Values(catalog.NamedKinds())); !slices.Equal(described, want) {
-		t.Errorf("kinds.go describes %v, but the catalog has %v: add the kind to kinds or referencedKinds", described, want)
+		t.Errorf("kinds.go describes %v, but the catalog has %v: add the kind to kinds", described, want)
 	}
 }

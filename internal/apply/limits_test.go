@@ -31,7 +31,7 @@ func TestAliasExpansionIsLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := list[0].Request.(*argonv1.CreateAppRequest).GetSpec().GetTemplate().GetContainer().GetCommand(); len(got) != 2 {
+	if got := list[0].Request.(*argonv1.App).GetSpec().GetTemplate().GetContainer().GetCommand(); len(got) != 2 {
 		t.Errorf("command = %q, want the aliased list", got)
 	}
 }

@@ -16,19 +16,29 @@ import (
 func sampleState() *State {
 	p := newState()
 	meta := func(name string) *argonv1.Meta { return &argonv1.Meta{Id: "ID-" + name, Name: name, Revision: 7} }
-	p.add("network", meta("shop"), &argonv1.Network{Meta: meta("shop"), Spec: &argonv1.NetworkSpec{
+	p.add("network", &argonv1.Network{Meta: meta("shop"), Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}})
-	p.add("volume", meta("data"), &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 1 << 30, Replicas: 2, Store: argonv1.VolumeStore_VOLUME_STORE_MIRROR})
-	p.add("machine", meta("old"), &argonv1.CreateMachineRequest{Name: "old", Labels: map[string]string{"role": "db"}, Spec: &argonv1.MachineSpec{
-		Cpus: 1, MemoryBytes: 1 << 30, VolumeIds: []string{"old", "data"}, Networks: []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01", NetworkId: "shop", Addresses: []string{"10.7.0.9"}}},
-	}})
-	p.add("app", meta("web"), &argonv1.CreateAppRequest{Name: "web", Spec: &argonv1.AppSpec{
-		Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
-	}})
-	p.add("machine", meta("busy"), &argonv1.CreateMachineRequest{Name: "busy", Spec: &argonv1.MachineSpec{}})
-	p.running[object("machine", "busy")] = true
-	p.refer("app image", meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
+	p.add("volume", &argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "data"},
+		Spec: &argonv1.VolumeSpec{
+			SizeBytes: 1 << 30, Replicas: 2, Store: argonv1.VolumeStore_VOLUME_STORE_MIRROR,
+		},
+	})
+	p.add("machine", &argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "old", Labels: map[string]string{"role": "db"}},
+		Spec: &argonv1.MachineSpec{
+			Cpus: 1, MemoryBytes: 1 << 30, Stopped: true, Image: "debian", VolumeIds: []string{"data"}, Networks: []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01", NetworkId: "shop", Addresses: []string{"10.7.0.9"}}},
+		},
+	})
+	p.add("app", &argonv1.App{
+		Meta: &argonv1.Meta{Name: "web"},
+		Spec: &argonv1.AppSpec{
+			Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
+		},
+	})
+	p.add("machine", &argonv1.Machine{Meta: &argonv1.Meta{Name: "busy"}, Spec: &argonv1.MachineSpec{}})
+	p.refer(reference.AppImage, meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
 	p.refer("image", meta("debian"), "debian")
 	return p
 }
@@ -39,7 +49,7 @@ func TestApplyPlans(t *testing.T) {
 	for _, tt := range []struct{ text, steps, err string }{
 		{"kind: network\nname: shop\nspec: {overlay: {}}", "", ""},
 		{"kind: network\nname: shop\nspec: {overlay: {isolated: true}}", "", "f, line 1: network shop exists, and apply cannot change its spec.overlay.isolated from false to true"},
-		{"kind: volume\nname: data\nsizeBytes: 2GiB\nreplicas: 2", "volume data: change sizeBytes 1.0 GiB → 2.0 GiB", ""},
+		{"kind: volume\nname: data\nsizeBytes: 2GiB\nreplicas: 2", "volume data: change spec.sizeBytes 1.0 GiB → 2.0 GiB", ""},
 		{
 			"kind: machine\nname: old\nimage: debian\nspec: {volumeIds: [data], networks: [{networkId: shop}], memoryBytes: 2GiB}",
 			"machine old: change spec.memoryBytes 1.0 GiB → 2.0 GiB", "",
@@ -59,7 +69,7 @@ func TestApplyPlans(t *testing.T) {
 		{"kind: machine\nname: new\nlabels: {role: web}\nimage: https://example.org/debian.qcow2", "machine new: create", ""},
 		{"kind: machine\nname: new\nimage: ./debian.qcow2", "", `"./debian.qcow2" is a file: import it first`},
 		{"kind: app\nname: new", "", "app new: spec.template.container.imageId is required"},
-		{"kind: machine\nname: new\nimage: windows", "", `machine new: image: image "windows" not found in the cluster or the files`},
+		{"kind: machine\nname: new\nimage: windows", "", `machine new: spec.image: image "windows" not found in the cluster or the files`},
 		{
 			"kind: floating-ip\nname: site\nspec: {networkId: office, ips: [192.0.2.7], to: {machineId: db}}\n---\nkind: app\nname: db\nspec: {singleton: true, template: {container: {imageId: db:1}}}\n---\nkind: network\nname: office",
 			"network office: create\napp db: create\nfloating-ip site: create", "",
@@ -97,16 +107,6 @@ func TestApplyFindsImageByRedactedURL(t *testing.T) {
 	p := &State{names: map[resource.Object]string{object("image", "https://xxxxx@host/a.img"): "a"}}
 	if got := p.nameOf(reference.Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {
 		t.Errorf("got %q", got)
-	}
-}
-
-func TestStoredRegistryPasswordKeepsItsTLSSettings(t *testing.T) {
-	p := newState()
-	p.add(KindRegistry, &argonv1.Meta{Name: "example.com"}, &argonv1.SetRegistryRequest{Name: "example.com", Username: "a", Password: "b"})
-	for fields, allowed := range map[string]bool{"plainHttp: true": false, "caPem: x": false, "plainHttp: true, password: b": true, "username: a": true} {
-		if _, err := p.Plan([]*Document{read(t, "{kind: registry, name: example.com, "+fields+"}")}); (err == nil) != allowed {
-			t.Errorf("%s: got error %v, want allowed = %v", fields, err, allowed)
-		}
 	}
 }
 

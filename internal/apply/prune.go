@@ -47,10 +47,11 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
 		req.Revision = removal.GetRevision()
 	}
-	if err := kindNamed(target.Kind).remove(ctx, c, req); err != nil {
-		return nil, err
-	}
-	return &argonv1.PruneResponse{}, nil
+	_, err = mutate(ctx, c, c.Resources.DeleteResource, &argonv1.DeleteResourceRequest{
+		Kind: kindNamed(target.Kind).resource, Name: target.Name, Revision: req.GetRevision(), Force: req.GetForce(),
+		AcceptedLosses: req.GetAcceptedLosses(), KeepVolumes: req.GetKeepData() && target.Kind == catalog.KindMachine,
+	})
+	return &argonv1.PruneResponse{}, err
 }
 
 // planPrune returns the resources to remove within a scope. A resource is listed before those
@@ -68,7 +69,7 @@ func (p *State) planPrune(desired []*Document, scope removalScope) (removals []*
 				continue
 			}
 			if reason := pruner.reasonToKeep(key); reason != "" {
-				if scope.delete && p.running[key] && pruner.exemption(key) == "" {
+				if scope.delete && p.isRunning(key) && pruner.exemption(key) == "" {
 					return nil, nil, resource.Errorf(resource.ReasonInUse, "cannot delete %s, because %s", key, reason)
 				}
 				warnings = append(warnings, fmt.Sprintf("%s is kept, because %s", key, reason))
@@ -94,7 +95,7 @@ func (p *State) dependentsFirst(kind string) (names []string) {
 			return
 		}
 		seen[name] = true
-		app, _ := p.resources[object(kind, name)].(*argonv1.CreateAppRequest)
+		app, _ := p.resources[object(kind, name)].(*argonv1.App)
 		for _, d := range app.GetSpec().GetDependsOn() {
 			visit(d.GetApp())
 		}
@@ -184,11 +185,11 @@ func (p pruner) exemption(key resource.Object) string {
 	switch label := p.inheritedLabel(key); {
 	case label != "":
 		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
-	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == kindShare):
+	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == catalog.KindShare):
 		return "it holds data"
 	case p.state.usedElsewhere[key]:
 		return "another project uses it"
-	case kindNamed(key.Kind).remove == nil:
+	case kindNamed(key.Kind).kept:
 		return fmt.Sprintf("a %s must be removed individually", key.Kind)
 	}
 	return ""
@@ -238,16 +239,17 @@ func (p pruner) check(r *argonv1.PruneStep) error {
 // ownerOf returns the name of the machine that owns a volume, or "" if there is none. Removing that
 // machine also destroys the volume.
 func (p *State) ownerOf(volume string) string {
-	return p.names[object(catalog.KindMachine, p.volumes[volume].GetOwnerMachineId())]
+	v, _ := p.resources[object(catalog.KindVolume, volume)].(*argonv1.Volume)
+	return p.names[object(catalog.KindMachine, v.GetStatus().GetOwnerMachineId())]
 }
 
 func (p pruner) removal(key resource.Object) *argonv1.PruneStep {
 	r := &argonv1.PruneStep{
 		Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(),
-		Running: p.state.running[key],
+		Running: p.state.isRunning(key),
 	}
-	if m, ok := p.state.resources[key].(*argonv1.CreateMachineRequest); ok && !p.keepData {
-		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(v string) bool {
+	if m, ok := p.state.resources[key].(*argonv1.Machine); ok && !p.keepData {
+		r.Volumes = slices.DeleteFunc(slices.Clone(m.GetStatus().GetVolumeNames()), func(v string) bool {
 			return p.state.ownerOf(v) != key.Name
 		})
 	}
@@ -268,16 +270,19 @@ func newUser(key resource.Object, request proto.Message) user {
 	for _, r := range reference.All(request) {
 		u.uses[object(r.Kind, r.Name)] = true
 		if r.Kind == catalog.KindMachine { // it may be an instance of an app, or the file server of a share
-			u.uses[object(kindShare, r.Name)] = true
+			u.uses[object(catalog.KindShare, r.Name)] = true
 			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
 		}
 	}
 	switch r := request.(type) {
-	case *argonv1.CreateMachineRequest:
-		u.mounts = r.GetVolumes()
-	case *argonv1.CreateShareRequest:
-		u.mounts = []*argonv1.AppVolume{{Name: sharerecord.VolumeName(r.GetName())}, {Name: sharerecord.RecoveryVolumeName(r.GetName())}}
-	case *argonv1.CreateAppRequest:
+	case *argonv1.Machine:
+		u.mounts = r.GetSpec().GetVolumes()
+		for _, name := range r.GetStatus().GetVolumeNames() {
+			u.uses[object(catalog.KindVolume, name)] = true
+		}
+	case *argonv1.Share:
+		u.mounts = []*argonv1.AppVolume{{Name: sharerecord.VolumeName(key.Name)}, {Name: sharerecord.RecoveryVolumeName(key.Name)}}
+	case *argonv1.App:
 		u.mounts = r.GetSpec().GetVolumes()
 		u.uses[object(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
 	}
@@ -295,33 +300,4 @@ func (u user) needs(r *argonv1.PruneStep) bool {
 		return usesVolume(r.GetResource().GetName())
 	}
 	return u.uses[keyOf(r.GetResource())] || slices.ContainsFunc(r.GetVolumes(), usesVolume)
-}
-
-func removeVolume(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{
-		Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses(),
-	})
-	return err
-}
-
-func removeShare(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Shares.RemoveShare, &argonv1.RemoveShareRequest{
-		Name: r.GetName(), Revision: r.GetRevision(), AcceptedLosses: r.GetAcceptedLosses(),
-	})
-	return err
-}
-
-func removeMachine(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{
-		Name: r.GetName(), KeepVolumes: r.GetKeepData(), Revision: r.GetRevision(), Force: r.GetForce(),
-		AcceptedLosses: r.GetAcceptedLosses(),
-	})
-	return err
-}
-
-func removeApp(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-	_, err := mutate(ctx, c, c.Apps.RemoveApp, &argonv1.RemoveAppRequest{
-		Name: r.GetName(), Revision: r.GetRevision(), Force: r.GetForce(), AcceptedLosses: r.GetAcceptedLosses(),
-	})
-	return err
 }

@@ -17,7 +17,10 @@ func TestPruneFollowsDependencies(t *testing.T) {
 		if name == "e" {
 			meta.InheritedLabels = []string{"stack"}
 		}
-		p.add("app", meta, &argonv1.CreateAppRequest{Name: name, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}})
+		p.add("app", &argonv1.App{
+			Meta: meta,
+			Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}},
+		})
 	}
 	removals, warnings, err := p.planPrune([]*Document{read(t, "{kind: app, name: web, spec: {template: {container: {messagingGroup: c}}}}")}, removalScope{selector: shop})
 	if err != nil || len(removals) != 2 || removals[0].GetResource().GetName() != "a" || removals[1].GetResource().GetName() != "b" {

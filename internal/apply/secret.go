@@ -17,12 +17,12 @@ import (
 func (p *State) readSecrets(ctx context.Context, c Service, desired []*Document) error {
 	st := c.Env.CachedState(ctx)
 	for _, d := range desired {
-		have, ok := p.resources[d.Object].(schema.Object)
+		have, ok := p.resources[d.Object]
 		if !ok || d.directives.External {
 			continue
 		}
 		c.Resources.Reveal(ctx, st, have)
-		want, project := d.Request.(schema.Object), have.GetMeta().GetProject()
+		want, project := d.Request, have.GetMeta().GetProject()
 		for _, f := range schema.Fields(want, schema.NamesSecret) {
 			if !f.IsSet(want) || f.SecretTarget().IsSet(want) { // The write path refuses both together.
 				continue

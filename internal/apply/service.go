@@ -19,12 +19,8 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	resourcekinds "github.com/argon-cluster/argon/internal/resource/kinds"
-	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/reference"
-	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
-	"github.com/argon-cluster/argon/internal/resource/stores"
-	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // CallFunc authorizes, runs and audits an operation as if the client had called the RPC that takes
@@ -35,36 +31,21 @@ type CallFunc func(ctx context.Context, request proto.Message, run func(context.
 type Service struct {
 	Env       *resource.Env
 	Images    images.Service
-	Volumes   volumes.Service
-	Machines  machines.Service
 	Apps      apps.Service
-	Shares    shares.Service
 	Resources standard.Service
-	Stores    stores.Service
 
 	call CallFunc
 }
 
 // NewService returns a Service that makes every change through the "call" function.
-func NewService(env *resource.Env, freezer *volumes.Freezer, call CallFunc) Service {
+func NewService(env *resource.Env, call CallFunc) Service {
 	return Service{
 		Env:       env,
 		Images:    images.Service{Env: env},
-		Volumes:   volumes.Service{Env: env, Freezer: freezer},
-		Machines:  machines.Service{Env: env, Freezer: freezer},
 		Apps:      apps.Service{Env: env},
-		Shares:    shares.Service{Env: env},
 		Resources: standard.Service{Env: env, Kinds: resourcekinds.All()},
-		Stores:    stores.Service{Env: env},
 		call:      call,
 	}
-}
-
-// query calls a read-only API operation. It returns a copy of the response, because the original
-// shares memory with the catalog.
-func query[Req, Res proto.Message](ctx context.Context, op func(context.Context, Req) (Res, error), req Req) (Res, error) {
-	res, err := op(ctx, req)
-	return proto.CloneOf(res), err
 }
 
 // mutate calls an API operation with authorization and auditing, as if a client had made it
@@ -122,7 +103,6 @@ func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope 
 	if now, err = ReadState(ctx, c); err != nil {
 		return nil, nil, err
 	}
-	now.readPasswords(ctx, c, desired)
 	return desired, now, now.readSecrets(ctx, c, desired)
 }
 
@@ -208,17 +188,17 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 	var source, format string
 	kind := catalog.KindImage
 	switch as := s.desired.(type) {
-	case *argonv1.CreateAppRequest:
+	case *argonv1.App:
 		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
-			source, format, kind = of.GetImageId(), string(image.App), "app image"
+			source, format, kind = of.GetImageId(), string(image.App), reference.AppImage
 		}
-	case *argonv1.CreateMachineRequest:
+	case *argonv1.Machine:
 		switch of := as.GetSpec().GetContainer(); {
 		case len(s.changes) > 0: // the disk already exists
 		case of != nil:
-			source, format = of.GetImageId(), string(image.AppDisk)
+			source, format = cmp.Or(of.GetImageId(), as.GetSpec().GetImage()), string(image.AppDisk)
 		default:
-			source = as.GetImage()
+			source = as.GetSpec().GetImage()
 		}
 	}
 	if source == "" {
@@ -233,10 +213,10 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 // setImage makes a step use the named image.
 func (s Step) setImage(name string) {
 	switch as := s.desired.(type) {
-	case *argonv1.CreateAppRequest:
+	case *argonv1.App:
 		as.Spec.Template.Container.ImageId = name
-	case *argonv1.CreateMachineRequest:
-		as.Image = name
+	case *argonv1.Machine:
+		as.Spec.Image = name
 		if of := as.GetSpec().GetContainer(); of != nil {
 			of.ImageId = ""
 		}
@@ -269,7 +249,7 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream re
 				return err
 			}
 			report := &argonv1.ApplyResponse{Resource: s.ref(), Finished: true}
-			failed := kindNamed(s.Kind).write(now.pin(ctx, s), c, s, report)
+			failed := c.execute(now.pin(ctx, s), s, report)
 			if failed == nil {
 				failed = c.forgetInterim(now.pin(ctx, s), s)
 			}
@@ -281,16 +261,9 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream re
 	return nil
 }
 
-// pin keeps a step on the resources for which it was planned: its own, and a machine's volumes.
+// pin keeps a step on the resource for which it was planned.
 func (p *State) pin(ctx context.Context, s Step) context.Context {
-	for _, resize := range s.resizes {
-		ctx = resource.Pin(ctx, catalog.KindVolume, p.meta[object(catalog.KindVolume, resize.GetName())])
-	}
-	machine, _ := s.desired.(*argonv1.CreateMachineRequest)
-	for _, v := range machine.GetVolumes() {
-		ctx = resource.Pin(ctx, catalog.KindVolume, p.meta[object(catalog.KindVolume, v.GetName())])
-	}
-	return resource.Pin(ctx, cmp.Or(schema.KindOf(s.desired), s.Kind), p.meta[s.Object])
+	return resource.Pin(ctx, catalog.StoredAs(schema.KindOf(s.desired)), p.meta[s.Object])
 }
 
 // approvedSteps recomputes the steps that the client has approved, from their documents. It copies

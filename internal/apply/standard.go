@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -14,50 +15,14 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource/standard"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
-// This file applies every kind that has the standard methods. The document of such a resource has the spec, and the
-// writable fields of the meta at its top level.
+// This file converts between documents, resources and requests. A document has the spec, and the writable fields of the
+// meta at its top level.
 
-func standardKind(name string) kind {
-	remove := func(ctx context.Context, c Service, r *argonv1.PruneRequest) error {
-		req := &argonv1.DeleteResourceRequest{Kind: name, Name: r.GetName(), Revision: r.GetRevision()}
-		_, err := mutate(ctx, c, c.Resources.DeleteResource, req)
-		return err
-	}
-	return kind{record: name, request: schema.New(name), write: writeResource, remove: remove}
-}
-
-func (k kind) readResources(p *State, ctx context.Context, c Service) error {
-	list, err := c.Resources.ListResources(ctx, &argonv1.ListResourcesRequest{Kind: k.record})
-	st := c.Env.CachedState(ctx)
-	for _, wrapped := range list.GetResources() {
-		r := schema.Unwrap(wrapped)
-		switch meta := r.GetMeta(); {
-		case meta.GetDeleting(), meta.GetManagedBy() != "":
-		case !k.clusterWide() && !st.Owns(r): // The project may use a shared resource, but not define it.
-			p.refer(k.name(), meta, meta.GetName())
-		default:
-			p.add(k.name(), meta, r)
-			p.usedElsewhere[object(k.name(), meta.GetName())] = hasForeignUser(st, k.record, meta)
-		}
-	}
-	return err
-}
-
-// hasForeignUser reports whether another project uses a resource. A State lacks the resources of other projects.
-func hasForeignUser(st *catalog.State, kind string, target *argonv1.Meta) bool {
-	for userKind, user := range st.Referrers(kind, target) {
-		if catalog.OwnedByProjects(userKind) && !st.Owns(user) {
-			return true
-		}
-	}
-	return false
-}
-
-// nestFields converts the fields of a document to those of a resource like r. Input-only fields may also be at the
+// nestFields converts the fields of a document to those of a resource like r. The fields of the spec may also be at the
 // top level.
 func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) {
 	move := func(f protoreflect.FieldDescriptor, to map[string]any) {
@@ -73,16 +38,18 @@ func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) 
 		move(f, meta)
 		known += f.JSONName() + ", "
 	}
-	if fields[schema.SpecPath] == nil {
+	if _, given := fields[schema.SpecPath]; !given {
 		fields[schema.SpecPath] = map[string]any{}
 	}
 	spec, _ := fields[schema.SpecPath].(map[string]any)
-	for _, f := range schema.Fields(r, schema.IsInputOnly) {
-		if f.Path == schema.SpecPath+"."+f.TextName() {
-			move(f, spec)
-		}
+	specFields := schema.Spec(r).ProtoReflect().Descriptor().Fields()
+	for i := range specFields.Len() {
+		move(specFields.Get(i), spec)
 	}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
+		if specFields.ByJSONName(key) != nil && spec != nil {
+			return nil, fmt.Errorf("%s is given both in the spec and outside it", key)
+		}
 		if key != schema.SpecPath {
 			return nil, fmt.Errorf("%s: unknown field (want one of %sspec)", key, known)
 		}
@@ -92,11 +59,7 @@ func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) 
 }
 
 // encodeDocument returns the fields of a document, without the kind.
-func encodeDocument(m proto.Message) yaml.MapSlice {
-	r, ok := m.(schema.Object)
-	if !ok {
-		return encodeMessage(m.ProtoReflect())
-	}
+func encodeDocument(r schema.Object) yaml.MapSlice {
 	var fields yaml.MapSlice
 	for _, f := range schema.MetaFields() {
 		if meta := r.GetMeta().ProtoReflect(); meta.Has(f) {
@@ -111,44 +74,68 @@ func encodeDocument(m proto.Message) yaml.MapSlice {
 
 // mutation returns the request that carries out a step.
 func (s Step) mutation() standard.Mutation {
-	r := proto.Clone(s.desired).(schema.Object)
-	if len(s.changes) == 0 {
-		return &argonv1.CreateResourceRequest{Resource: schema.Wrap(r)}
+	if len(s.changes) > 0 {
+		return s.update()
 	}
+	r := schema.Wrap(proto.CloneOf(s.desired))
+	if v := r.GetVolume(); v.GetMeta().GetLabels()[ComposeVolumeLabel] != "" {
+		// The document has no size, so that the volume can be resized later.
+		v.Spec.SizeBytes = cmp.Or(v.GetSpec().GetSizeBytes(), appplan.NewVolumeBytes)
+	}
+	return &argonv1.CreateResourceRequest{Resource: r}
+}
+
+func (s Step) update() *argonv1.UpdateResourceRequest {
+	r := schema.Fill(schema.New(schema.KindOf(s.desired)), s.desired.GetMeta(), schema.Spec(s.desired))
 	r.GetMeta().Revision = s.revision
 	mask := &fieldmaskpb.FieldMask{}
 	for _, c := range s.changes {
-		mask.Paths = append(mask.Paths, c.Mask)
+		mask.Paths = append(mask.Paths, cmp.Or(c.Mask, schema.SpecPath))
+	}
+	for _, key := range r.GetMeta().GetInheritedLabels() {
+		if _, listed := s.Request.GetMeta().GetLabels()[key]; listed {
+			mask.Paths = append(mask.Paths, schema.LabelPath(key))
+		}
 	}
 	for _, f := range schema.Fields(r, schema.IsSecret) { // A new destination gets only the secrets in the document.
-		if f.IsSet(s.Request.(schema.Object)) {
+		if f.IsSet(s.Request) && f.IsSet(r) {
 			mask.Paths = append(mask.Paths, f.Path)
 		} else {
 			f.Clear(r)
 		}
 	}
+	for _, use := range schema.Wrap(r).GetApp().GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		use.Version = 0 // A file means the latest version, even if the app was rolled back from that version.
+		mask.Paths = append(mask.Paths, schema.SpecPath)
+	}
+	mask.Paths = slices.Compact(mask.Paths)
 	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask}
 }
 
-func writeResource(ctx context.Context, c Service, s Step, report *argonv1.ApplyResponse) error {
-	req := s.mutation()
-	if creation, ok := req.(*argonv1.CreateResourceRequest); ok {
-		res, err := mutate(ctx, c, c.Resources.CreateResource, creation)
-		report.Warnings = res.GetWarnings()
+// execute carries out a step, and adds its outcome to the report.
+func (c Service) execute(ctx context.Context, s Step, report *argonv1.ApplyResponse) error {
+	if err := c.pullImage(ctx, s, report); err != nil {
 		return err
 	}
-	res, err := mutate(ctx, c, c.Resources.UpdateResource, req.(*argonv1.UpdateResourceRequest))
-	report.Warnings, report.UpdatedApps = res.GetWarnings(), res.GetUpdatedApps()
+	if creation, ok := s.mutation().(*argonv1.CreateResourceRequest); ok {
+		res, err := mutate(ctx, c, c.Resources.CreateResource, creation)
+		report.Warnings = append(report.Warnings, res.GetWarnings()...)
+		return err
+	}
+	res, err := mutate(ctx, c, c.Resources.UpdateResource, s.update())
+	report.Warnings = append(report.Warnings, res.GetWarnings()...)
+	report.UpdatedApps, report.PendingRestart = res.GetUpdatedApps(), res.GetPendingRestart()
+	if err == nil && s.isComposeService() && s.appSpec().GetJob().GetSchedule() == "" { // as "docker compose up" does
+		_, err = mutate(ctx, c, c.Apps.StartApp, &argonv1.StartAppRequest{Name: s.Name})
+	}
 	return err
 }
 
-// StandardKinds maps the kinds of documents that have the standard methods to their names in the API.
+// StandardKinds maps the kinds of documents to their names in the API.
 func StandardKinds() map[string]string {
 	names := map[string]string{}
 	for _, k := range kinds {
-		if schema.KindOf(k.request) != "" {
-			names[k.name()] = k.record
-		}
+		names[k.name()] = k.resource
 	}
 	return names
 }
@@ -159,7 +146,7 @@ func (d *Document) Replacement(old schema.Object) (*argonv1.UpdateResourceReques
 	if schema.KindOf(d.Request) != schema.KindOf(old) || d.directives.External {
 		return nil, fmt.Errorf("%s: the document must define a %s", d.Where, schema.Noun(schema.KindOf(old)))
 	}
-	r, mask := proto.Clone(d.Request).(schema.Object), &fieldmaskpb.FieldMask{Paths: schema.Writable()}
+	r, mask := proto.CloneOf(d.Request), &fieldmaskpb.FieldMask{Paths: schema.Writable()}
 	meta, was := r.GetMeta(), old.GetMeta()
 	meta.Id, meta.Name, meta.Revision = was.GetId(), was.GetName(), was.GetRevision()
 	for _, f := range schema.Fields(r, schema.IsSecret) {
@@ -179,11 +166,8 @@ func (d *Document) siblingsOf(f schema.Field) map[string]any {
 	return fields
 }
 
-// setFields returns the matching fields that the document of a standard resource populates.
+// setFields returns the matching fields that the document populates.
 func (d *Document) setFields(matches func(protoreflect.FieldDescriptor) bool) []schema.Field {
-	r, ok := d.Request.(schema.Object)
-	if !ok {
-		return nil
-	}
+	r := d.Request
 	return slices.DeleteFunc(schema.Fields(r, matches), func(f schema.Field) bool { return !f.IsSet(r) })
 }

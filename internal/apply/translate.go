@@ -168,7 +168,7 @@ func boolValue(v any, path string) (bool, error) {
 // short for FIREWALL_ACTION_ALLOW.
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
 	for i := range d.Values().Len() {
-		name, word := string(d.Values().Get(i).Name()), enumWord(d.Values().Get(i))
+		name, word := string(d.Values().Get(i).Name()), schema.EnumWord(d.Values().Get(i))
 		if text == name || text == word || text == cmp.Or(unspecifiedWord(name), word) {
 			return name, nil
 		}
@@ -180,7 +180,7 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 func EnumWords(d protoreflect.EnumDescriptor) (words []string) {
 	for i := range d.Values().Len() {
 		v := d.Values().Get(i)
-		if word := cmp.Or(unspecifiedWord(string(v.Name())), enumWord(v)); word != "unspecified" {
+		if word := cmp.Or(unspecifiedWord(string(v.Name())), schema.EnumWord(v)); word != "unspecified" {
 			words = append(words, word)
 		}
 	}
@@ -198,11 +198,4 @@ func unspecifiedWord(name string) string {
 		return "auto"
 	}
 	return ""
-}
-
-// enumWord returns the short form of an enum value, such as "allow".
-func enumWord(v protoreflect.EnumValueDescriptor) string {
-	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
-	common := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
-	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(v.Name()), common), "_", "-"))
 }

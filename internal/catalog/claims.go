@@ -10,7 +10,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -64,9 +63,9 @@ func networkClaims() claims[*catalogv1.Network] {
 }
 
 // machineClaims makes MAC addresses and IP addresses unique within a network.
-func machineClaims() claims[*argonv1.Machine] {
-	return claims[*argonv1.Machine]{
-		own: func(m *argonv1.Machine) (keys []string) {
+func machineClaims() claims[*catalogv1.Machine] {
+	return claims[*catalogv1.Machine]{
+		own: func(m *catalogv1.Machine) (keys []string) {
 			for _, n := range m.GetSpec().GetNetworks() {
 				if n.GetNetworkId() == "" {
 					continue
@@ -77,7 +76,7 @@ func machineClaims() claims[*argonv1.Machine] {
 			}
 			return keys
 		},
-		needs: func(m *argonv1.Machine) (keys []string) {
+		needs: func(m *catalogv1.Machine) (keys []string) {
 			for _, n := range m.GetSpec().GetNetworks() {
 				if key := networks.key(n.GetNetworkId()); n.GetNetworkId() != "" && !slices.Contains(keys, key) {
 					keys = append(keys, key)
@@ -85,7 +84,7 @@ func machineClaims() claims[*argonv1.Machine] {
 			}
 			return keys
 		},
-		excludes: func(m *argonv1.Machine) []string {
+		excludes: func(m *catalogv1.Machine) []string {
 			if m.GetInstanceOf() != nil {
 				return nil // A singleton's instance has the name of its app.
 			}
@@ -95,9 +94,9 @@ func machineClaims() claims[*argonv1.Machine] {
 }
 
 // appClaims keeps an app from taking a machine's name, since both share one namespace in networks.
-func appClaims() claims[*argonv1.App] {
-	return claims[*argonv1.App]{
-		excludes: func(app *argonv1.App) []string { return []string{nameKey(KindMachine, record.QualifiedName(app))} },
+func appClaims() claims[*catalogv1.App] {
+	return claims[*catalogv1.App]{
+		excludes: func(app *catalogv1.App) []string { return []string{nameKey(KindMachine, record.QualifiedName(app))} },
 	}
 }
 

@@ -20,7 +20,7 @@ func TestClaims(t *testing.T) {
 	if err := s.Networks.Create(ctx, shop); err != nil {
 		t.Fatal(err)
 	}
-	in := func(name, network, mac, address string) *argonv1.Machine {
+	in := func(name, network, mac, address string) *catalogv1.Machine {
 		m := machine(name)
 		m.Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: network, Mac: mac, Addresses: []string{address}}}
 		return m
@@ -98,7 +98,7 @@ func TestClaims(t *testing.T) {
 
 func TestMachinesAndAppsShareNames(t *testing.T) {
 	s, _ := newStore(t)
-	app := func(name string) *argonv1.App { return &argonv1.App{Meta: &argonv1.Meta{Name: name}} }
+	app := func(name string) *catalogv1.App { return &catalogv1.App{Meta: &argonv1.Meta{Name: name}} }
 	db, instance := machine("db"), machine("files")
 	instance.InstanceOf = &argonv1.InstanceOf{Number: 1}
 	if err := errors.Join(s.Machines.Create(t.Context(), db), s.Txn().Create(app("web")).Create(app("files")).Commit(t.Context())); err != nil {

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -63,7 +64,7 @@ func extractContent(b *argonv1.CloudInit) (contentPart, error) {
 }
 
 // WithCloudInit returns the machine with its full cloud-init configuration loaded.
-func (s *Store) WithCloudInit(ctx context.Context, m *argonv1.Machine) (*argonv1.Machine, error) {
+func (s *Store) WithCloudInit(ctx context.Context, m *catalogv1.Machine) (*catalogv1.Machine, error) {
 	id := m.GetSpec().GetCloudInit().GetContentId()
 	if id == "" || len(m.GetSpec().GetCloudInit().GetUserData())+len(m.GetSpec().GetCloudInit().GetNetworkConfig()) > 0 {
 		return m, nil

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -38,7 +39,7 @@ func state(t testing.TB, s *catalog.Store) *catalog.State {
 func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()
-	get := func(m *argonv1.Machine) *argonv1.Machine {
+	get := func(m *catalogv1.Machine) *catalogv1.Machine {
 		t.Helper()
 		m, err := s.Machines.Get(ctx, m.GetMeta().GetId())
 		if err != nil {
@@ -46,13 +47,13 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 		}
 		return m
 	}
-	put := func(m *argonv1.Machine) {
+	put := func(m *catalogv1.Machine) {
 		t.Helper()
 		if err := s.Machines.Put(ctx, m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	has := func(m *argonv1.Machine, want *argonv1.CloudInit) {
+	has := func(m *catalogv1.Machine, want *argonv1.CloudInit) {
 		t.Helper()
 		whole, err := s.WithCloudInit(ctx, m)
 		if err != nil || !bytes.Equal(whole.GetSpec().GetCloudInit().GetUserData(), want.GetUserData()) || whole.GetSpec().GetCloudInit().GetUser() != "alice" {
@@ -72,12 +73,12 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	if n := contents(t, cli); n != 1 {
 		t.Errorf("%d content values for two machines with the same user data, want 1", n)
 	}
-	a.Status = &argonv1.MachineStatus{Reason: "hello"}
+	a.Status = &catalogv1.MachineStatus{Reason: "hello"}
 	put(a)
 	has(get(a), userData("a"))
 
 	// A checkpoint keeps the cloud-init data that its machine had when the checkpoint was taken.
-	c := &argonv1.Checkpoint{Meta: &argonv1.Meta{Name: "c"}, Machine: get(a)}
+	c := &catalogv1.Checkpoint{Meta: &argonv1.Meta{Name: "c"}, Machine: get(a)}
 	if err := s.Checkpoints.Create(ctx, c); err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +141,7 @@ func TestInlineContentIsMigrated(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		m, err = s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		m, err = s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			m.Spec.Cpus++
 			return nil
 		})
@@ -167,20 +168,20 @@ func TestSweepContent(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := state(t, s)
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, old); err != nil || contents(t, cli) != 1 {
 		t.Errorf("%d content values after a sweep with a stale view, want 1: %v", contents(t, cli), err)
 	}
 	now := state(t, s)
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = userData("m"); return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error { m.Spec.CloudInit = userData("m"); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, now); err != nil || contents(t, cli) != 1 {
 		t.Errorf("%d content values: content was swept although it is referenced again: %v", contents(t, cli), err)
 	}
-	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
+	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error { m.Spec.CloudInit = nil; return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SweepContent(ctx, state(t, s)); err != nil || contents(t, cli) != 0 {
@@ -199,7 +200,7 @@ func TestFullCatalog(t *testing.T) {
 	if !state(t, s).Full {
 		t.Error("view does not show the catalog as full")
 	}
-	change := func(alter func(*argonv1.Machine)) error {
+	change := func(alter func(*catalogv1.Machine)) error {
 		now, err := s.Machines.Get(ctx, m.GetMeta().GetId())
 		if err != nil {
 			t.Fatal(err)
@@ -209,8 +210,8 @@ func TestFullCatalog(t *testing.T) {
 		txn.LimitGrowth(state(t, s))
 		return txn.Commit(ctx)
 	}
-	boot := func(m *argonv1.Machine) { m.Spec.CloudInit = userData("b") }
-	labels := func(m *argonv1.Machine) { m.Meta.Labels = map[string]string{"a": strings.Repeat("x", 100)} }
+	boot := func(m *catalogv1.Machine) { m.Spec.CloudInit = userData("b") }
+	labels := func(m *catalogv1.Machine) { m.Meta.Labels = map[string]string{"a": strings.Repeat("x", 100)} }
 	for what, err := range map[string]error{
 		"a new record": s.Machines.Create(ctx, machine("new")), "user data": change(boot), "a long label": change(labels),
 	} {
@@ -218,14 +219,14 @@ func TestFullCatalog(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	status := func(m *argonv1.Machine) error {
-		m.Status = &argonv1.MachineStatus{Reason: strings.Repeat("observed condition", 20)}
+	status := func(m *catalogv1.Machine) error {
+		m.Status = &catalogv1.MachineStatus{Reason: strings.Repeat("observed condition", 20)}
 		return nil
 	}
 	if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), status); err != nil {
 		t.Errorf("status update: %v", err)
 	}
-	if err := change(func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }); err != nil {
+	if err := change(func(m *catalogv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }); err != nil {
 		t.Errorf("removal request: %v", err)
 	}
 	if err := s.Machines.Delete(ctx, gone); err != nil {

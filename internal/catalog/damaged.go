@@ -4,6 +4,7 @@ import (
 	"maps"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -41,8 +42,8 @@ func serverPlaceholder(meta *argonv1.Meta) *argonv1.Server {
 	return &argonv1.Server{Meta: meta, Roles: []argonv1.Role{record.RoleCompute, record.RoleStore}}
 }
 
-func machinePlaceholder(meta *argonv1.Meta) *argonv1.Machine {
-	m := &argonv1.Machine{Meta: meta}
+func machinePlaceholder(meta *argonv1.Meta) *catalogv1.Machine {
+	m := &catalogv1.Machine{Meta: meta}
 	machineParts(m)
 	return m
 }

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -34,11 +35,11 @@ func (st *State) Intent(r Ref) int64 {
 
 func beingRemoved(r Record) bool {
 	switch r := r.(type) {
-	case *argonv1.App:
+	case *catalogv1.App:
 		return r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		return r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED
-	case *argonv1.Checkpoint:
+	case *catalogv1.Checkpoint:
 		return r.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING
 	case interface{ GetRemoving() bool }:
 		return r.GetRemoving()

@@ -8,7 +8,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
@@ -25,7 +25,7 @@ type swapper struct {
 func (s *swapper) run(rounds int) {
 	client := s.history.Client()
 	for round := range rounds {
-		var m *argonv1.Machine
+		var m *catalogv1.Machine
 		out := s.history.Record(client, catalogtest.Input{}, func() catalogtest.Output {
 			var err error
 			m, err = s.store.Machines.Get(s.t.Context(), s.id)
@@ -44,7 +44,7 @@ func (s *swapper) run(rounds int) {
 	}
 }
 
-func (s *swapper) outcome(m *argonv1.Machine, err error) catalogtest.Output {
+func (s *swapper) outcome(m *catalogv1.Machine, err error) catalogtest.Output {
 	switch {
 	case err == nil:
 		return catalogtest.Output{Revision: m.GetMeta().GetRevision(), Value: m.GetAssignment().GetEpoch()}
@@ -125,7 +125,7 @@ func TestUpdatesAddUp(t *testing.T) {
 	for range writers {
 		wg.Go(func() {
 			for range each {
-				if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+				if _, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 					m.Assignment.Epoch++
 					return nil
 				}); err != nil {

@@ -3,13 +3,13 @@ package catalog
 import (
 	"slices"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 )
 
 func toRevisionImage(id string) string { return "revision-image/" + id }
 
 // RevisionImages returns the IDs of the images in an app's current and earlier revisions.
-func RevisionImages(app *argonv1.App) []string {
+func RevisionImages(app *catalogv1.App) []string {
 	ids := []string{app.GetSpec().GetTemplate().GetContainer().GetImageId()}
 	for _, r := range app.GetHistory() {
 		ids = append(ids, r.GetSpec().GetTemplate().GetContainer().GetImageId())

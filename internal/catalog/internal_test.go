@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 )
@@ -78,7 +79,7 @@ func TestViewNeverGoesBack(t *testing.T) {
 
 // A published state does not change while it is being read.
 func TestPublishedStateIsImmutable(t *testing.T) {
-	record, err := proto.Marshal(&argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}})
+	record, err := proto.Marshal(&catalogv1.Machine{Meta: &argonv1.Meta{Id: "m"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -42,29 +42,46 @@ const (
 	KindFull = "full"
 )
 
+// These kinds of resources have no records of their own.
+const (
+	KindShare    = "share"
+	KindRegistry = "registry"
+)
+
+// StoredAs returns the kind of the records that hold a kind of resource.
+func StoredAs(kind string) string {
+	switch kind {
+	case KindShare:
+		return KindApp
+	case KindRegistry:
+		return KindSecret
+	}
+	return kind
+}
+
 var (
 	servers = named[*argonv1.Server](KindServer).
 		in(func(st *State) *Records[*argonv1.Server] { return &st.Servers }, serverLinks).
 		global(always, nil).
 		asLeaf().
 		withPlaceholder(serverPlaceholder)
-	images = named[*argonv1.Image](KindImage).
-		in(func(st *State) *Records[*argonv1.Image] { return &st.Images }, imageLinks).
-		private(privacy[*argonv1.Image]{hidden: hidesImage, redact: redactImage, disable: disableImage})
-	volumes = named[*argonv1.Volume](KindVolume).
-		in(func(st *State) *Records[*argonv1.Volume] { return &st.Volumes }, volumeLinks)
-	machines = named[*argonv1.Machine](KindMachine).
+	images = named[*catalogv1.Image](KindImage).
+		in(func(st *State) *Records[*catalogv1.Image] { return &st.Images }, imageLinks).
+		private(privacy[*catalogv1.Image]{hidden: hidesImage, redact: redactImage, disable: disableImage})
+	volumes = named[*catalogv1.Volume](KindVolume).
+		in(func(st *State) *Records[*catalogv1.Volume] { return &st.Volumes }, volumeLinks)
+	machines = named[*catalogv1.Machine](KindMachine).
 			withParts(machineParts).
 			claiming(machineClaims()).
-			withCloudInit(func(m *argonv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
-			in(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, machineLinks).
-			global(publishesPorts, linkedIDs(func(st *State) *Records[*argonv1.Machine] { return &st.Machines }, published)).
-			private(privacy[*argonv1.Machine]{hidden: hidesMachine, redact: redactMachine, disable: disableMachine}).
+			withCloudInit(func(m *catalogv1.Machine) *argonv1.CloudInit { return m.GetSpec().GetCloudInit() }).
+			in(func(st *State) *Records[*catalogv1.Machine] { return &st.Machines }, machineLinks).
+			global(publishesPorts, linkedIDs(func(st *State) *Records[*catalogv1.Machine] { return &st.Machines }, published)).
+			private(privacy[*catalogv1.Machine]{hidden: hidesMachine, redact: redactMachine, disable: disableMachine}).
 			withPlaceholder(machinePlaceholder)
-	checkpoints = named[*argonv1.Checkpoint](KindCheckpoint).
-			withCloudInit(func(r *argonv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
-			in(func(st *State) *Records[*argonv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
-			private(privacy[*argonv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
+	checkpoints = named[*catalogv1.Checkpoint](KindCheckpoint).
+			withCloudInit(func(r *catalogv1.Checkpoint) *argonv1.CloudInit { return r.GetMachine().GetSpec().GetCloudInit() }).
+			in(func(st *State) *Records[*catalogv1.Checkpoint] { return &st.Checkpoints }, checkpointLinks).
+			private(privacy[*catalogv1.Checkpoint]{hidden: hidesCheckpoint, redact: redactCheckpoint})
 	networks = named[*catalogv1.Network](KindNetwork).
 			claiming(networkClaims()).
 			in(func(st *State) *Records[*catalogv1.Network] { return &st.Networks }, networkLinks).
@@ -74,16 +91,16 @@ var (
 			in(func(st *State) *Records[*catalogv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
 	firewall = named[*catalogv1.FirewallRule](KindFirewallRule).
 			in(func(st *State) *Records[*catalogv1.FirewallRule] { return &st.Firewall }, firewallLinks)
-	apps = named[*argonv1.App](KindApp).
+	apps = named[*catalogv1.App](KindApp).
 		claiming(appClaims()).
-		in(func(st *State) *Records[*argonv1.App] { return &st.Apps }, appLinks).
-		private(privacy[*argonv1.App]{hidden: hidesApp, redact: redactApp, disable: disableApp})
+		in(func(st *State) *Records[*catalogv1.App] { return &st.Apps }, appLinks).
+		private(privacy[*catalogv1.App]{hidden: hidesApp, redact: redactApp, disable: disableApp})
 	secrets = named[*catalogv1.Secret](KindSecret).
 		in(func(st *State) *Records[*catalogv1.Secret] { return &st.Secrets }, secretLinks).
 		private(privacy[*catalogv1.Secret]{redact: redactSecret})
-	stores = named[*argonv1.Store](KindStore).
-		in(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, storeLinks).
-		global(always, linkedIDs(func(st *State) *Records[*argonv1.Store] { return &st.Stores }, anyStore)).
+	stores = named[*catalogv1.Store](KindStore).
+		in(func(st *State) *Records[*catalogv1.Store] { return &st.Stores }, storeLinks).
+		global(always, linkedIDs(func(st *State) *Records[*catalogv1.Store] { return &st.Stores }, anyStore)).
 		asLeaf()
 
 	projects = named[*catalogv1.Project](KindProject).
@@ -167,13 +184,13 @@ var (
 		withPlaceholder(leasePlaceholder)
 	// volumeStatus describes volume status records. They need no revision to detect conflicting
 	// writes, because only a volume's primary writes its status.
-	volumeStatus = descriptor[*argonv1.VolumeStatus]{
+	volumeStatus = descriptor[*argonv1.PrimaryStatus]{
 		kind:         KindVolumeStatus,
 		prefix:       statePrefix + KindVolumeStatus + "/",
-		newRecord:    func() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} },
-		id:           (*argonv1.VolumeStatus).GetVolumeId,
-		setRevisions: func(*argonv1.VolumeStatus, int64, int64) {},
-	}.in(func(st *State) *Records[*argonv1.VolumeStatus] { return &st.VolumeStatus }, nil).
+		newRecord:    func() *argonv1.PrimaryStatus { return &argonv1.PrimaryStatus{} },
+		id:           (*argonv1.PrimaryStatus).GetVolumeId,
+		setRevisions: func(*argonv1.PrimaryStatus, int64, int64) {},
+	}.in(func(st *State) *Records[*argonv1.PrimaryStatus] { return &st.VolumeStatus }, nil).
 		asLeaf()
 	// usage describes the servers' usage records. They need no revision to detect conflicting
 	// writes, because each server writes only its own record.

@@ -66,7 +66,7 @@ func isEtcdMember(s *argonv1.Server) bool {
 	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
-func imageLinks(i *argonv1.Image) []string {
+func imageLinks(i *catalogv1.Image) []string {
 	links := []string{nameLink(i.GetMeta())}
 	for _, c := range i.GetCopies() {
 		links = append(links, toServer(c.GetServerId()))
@@ -77,7 +77,7 @@ func imageLinks(i *argonv1.Image) []string {
 	return links
 }
 
-func volumeLinks(v *argonv1.Volume) []string {
+func volumeLinks(v *catalogv1.Volume) []string {
 	links := []string{nameLink(v.GetMeta())}
 	for _, r := range v.GetReplicas() {
 		links = append(links, toServer(r.GetServerId()))
@@ -116,7 +116,7 @@ func volumeLinks(v *argonv1.Volume) []string {
 	return links
 }
 
-func machineLinks(m *argonv1.Machine) []string {
+func machineLinks(m *catalogv1.Machine) []string {
 	links := []string{nameLink(m.GetMeta())}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		links = append(links, toVolume(id))
@@ -204,7 +204,7 @@ func floatingIPLinks(a *catalogv1.FloatingIP) []string {
 	return links
 }
 
-func appLinks(app *argonv1.App) []string {
+func appLinks(app *catalogv1.App) []string {
 	links := []string{anyApp, nameLink(app.GetMeta()), toImage(app.GetSpec().GetTemplate().GetContainer().GetImageId())}
 	for _, id := range RevisionImages(app) {
 		links = append(links, toRevisionImage(id))
@@ -245,13 +245,13 @@ func usedLinks(project string, s *argonv1.MachineSpec) (links []string) {
 	return slices.Compact(links)
 }
 
-func storeLinks(s *argonv1.Store) []string { return []string{anyStore, nameLink(s.GetMeta())} }
+func storeLinks(s *catalogv1.Store) []string { return []string{anyStore, nameLink(s.GetMeta())} }
 
 func firewallLinks(r *catalogv1.FirewallRule) []string {
 	return []string{nameLink(r.GetMeta()), toNetwork(r.GetSpec().GetNetworkId())}
 }
 
-func checkpointLinks(c *argonv1.Checkpoint) []string {
+func checkpointLinks(c *catalogv1.Checkpoint) []string {
 	links := []string{nameLink(c.GetMeta()), toMachine(c.GetMachineId())}
 	if c.GetServerId() != "" {
 		links = append(links, toServer(c.GetServerId()))
@@ -266,71 +266,71 @@ func checkpointLinks(c *argonv1.Checkpoint) []string {
 }
 
 // MachinesOn yields the machines that are assigned or migrating to a server.
-func (st *State) MachinesOn(serverID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesOn(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toServer(serverID))
 }
 
 // MachinesWithStartOrder yields the machines of a project that have a start order.
-func (st *State) MachinesWithStartOrder(project string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesWithStartOrder(project string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toStartOrder(project))
 }
 
 // MachinesOf yields the machines that use a volume as a disk.
-func (st *State) MachinesOf(volumeID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesOf(volumeID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toVolume(volumeID))
 }
 
 // InstancesOf yields the instances of an app.
-func (st *State) InstancesOf(appID string) iter.Seq[*argonv1.Machine] {
+func (st *State) InstancesOf(appID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toApp(appID))
 }
 
 // MachinesInGroup yields the machines in a placement group. key is an app ID, "anti-affinity/NAME"
 // or "affinity/NAME".
-func (st *State) MachinesInGroup(key string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesInGroup(key string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toApp(key))
 }
 
 // InstancesBoundTo yields the app instances that may run only on the given server.
-func (st *State) InstancesBoundTo(serverID string) iter.Seq[*argonv1.Machine] {
+func (st *State) InstancesBoundTo(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toBoundServer(serverID))
 }
 
 // AppsFrom yields the apps that run an image.
-func (st *State) AppsFrom(imageID string) iter.Seq[*argonv1.App] {
+func (st *State) AppsFrom(imageID string) iter.Seq[*catalogv1.App] {
 	return st.Apps.Linked(toImage(imageID))
 }
 
 // AppsWith yields the apps that use the named secret.
-func (st *State) AppsWith(secret string) iter.Seq[*argonv1.App] {
+func (st *State) AppsWith(secret string) iter.Seq[*catalogv1.App] {
 	return st.Apps.Linked(toSecret(st.project, secret))
 }
 
 // MachinesWith yields the machines and app instances that use the named secret.
-func (st *State) MachinesWith(secret string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesWith(secret string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toSecret(st.project, secret))
 }
 
 // AppsEverywhere yields the apps that run one instance on every server.
-func (st *State) AppsEverywhere() iter.Seq[*argonv1.App] {
+func (st *State) AppsEverywhere() iter.Seq[*catalogv1.App] {
 	return st.Apps.Linked(everywhere)
 }
 
 // MachinesLastOn yields the stopped machines that last ran on a server.
-func (st *State) MachinesLastOn(serverID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesLastOn(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toLast(serverID))
 }
 
 // MachinesFrom yields the machines that are moving off a server and have not yet arrived elsewhere.
-func (st *State) MachinesFrom(serverID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesFrom(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toOrigin(serverID))
 }
 
 // MachinesMoving is like MachinesFrom, for all servers.
-func (st *State) MachinesMoving() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(moving) }
+func (st *State) MachinesMoving() iter.Seq[*catalogv1.Machine] { return st.Machines.Linked(moving) }
 
 // MachinesMigrating yields the machines that are being live-migrated.
-func (st *State) MachinesMigrating() iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesMigrating() iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(migrating)
 }
 
@@ -343,17 +343,17 @@ func (st *State) AnyOfLowPriority() bool {
 }
 
 // MachinesToResume yields the machines that are waiting to resume from a checkpoint.
-func (st *State) MachinesToResume(checkpointID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesToResume(checkpointID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toCheckpoint(checkpointID))
 }
 
 // MachinesWithMAC yields the machines that have a NIC with the given MAC address.
-func (st *State) MachinesWithMAC(mac string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesWithMAC(mac string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toMAC(mac))
 }
 
 // MachinesIn yields the machines that have an interface in a network.
-func (st *State) MachinesIn(networkID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesIn(networkID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toMembers(networkID))
 }
 
@@ -364,14 +364,14 @@ func (st *State) RulesFor(networkID string) iter.Seq[*catalogv1.FirewallRule] {
 
 // MachinesWithExtraAddresses yields the machines whose NIC in a network may use addresses besides
 // its assigned ones.
-func (st *State) MachinesWithExtraAddresses(networkID string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesWithExtraAddresses(networkID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toExtraAddresses(networkID))
 }
 
 func toExtraAddresses(networkID string) string { return toAddress(networkID, "extra") }
 
 // MachinesWithAddress yields the machine, if any, that has the given address in a network.
-func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesWithAddress(networkID, address string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toAddress(networkID, address))
 }
 
@@ -396,78 +396,82 @@ func (st *State) FloatingIPsIn(networkID string) iter.Seq[*catalogv1.FloatingIP]
 }
 
 // MachinesAt yields the machines that publish the given cluster port.
-func (st *State) MachinesAt(port uint32) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesAt(port uint32) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toPort(port))
 }
 
 // MachinesSharing yields the machines and app instances that have access to the named share.
-func (st *State) MachinesSharing(name string) iter.Seq[*argonv1.Machine] {
+func (st *State) MachinesSharing(name string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toShare(st.project, name))
 }
 
 // SharesIn yields the shares in the named store. It does not cover the built-in stores.
-func (st *State) SharesIn(store string) iter.Seq[*argonv1.App] { return st.Apps.Linked(toStore(store)) }
+func (st *State) SharesIn(store string) iter.Seq[*catalogv1.App] {
+	return st.Apps.Linked(toStore(store))
+}
 
 // AppsSharing yields the apps that mount the named share.
-func (st *State) AppsSharing(name string) iter.Seq[*argonv1.App] {
+func (st *State) AppsSharing(name string) iter.Seq[*catalogv1.App] {
 	return st.Apps.Linked(toShare(st.project, name))
 }
 
 // MachinesPublished yields the machines that have published ports.
-func (st *State) MachinesPublished() iter.Seq[*argonv1.Machine] { return st.Machines.Linked(published) }
+func (st *State) MachinesPublished() iter.Seq[*catalogv1.Machine] {
+	return st.Machines.Linked(published)
+}
 
 // VolumesOn yields the volumes that are attached to a server or have a replica on it, in any state.
 // It also yields the volumes whose RBD images the server maintains.
-func (st *State) VolumesOn(serverID string) iter.Seq[*argonv1.Volume] {
+func (st *State) VolumesOn(serverID string) iter.Seq[*catalogv1.Volume] {
 	return st.Volumes.Linked(toServer(serverID))
 }
 
 // VolumesIn yields the volumes that have data in the named store. It does not cover the built-in stores.
-func (st *State) VolumesIn(store string) iter.Seq[*argonv1.Volume] {
+func (st *State) VolumesIn(store string) iter.Seq[*catalogv1.Volume] {
 	return st.Volumes.Linked(toStore(store))
 }
 
 // VolumesMoving yields the volumes that have a replica being moved for rebalancing.
-func (st *State) VolumesMoving() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(moving) }
+func (st *State) VolumesMoving() iter.Seq[*catalogv1.Volume] { return st.Volumes.Linked(moving) }
 
 // ImagesMoving yields the images that have a copy being moved to another server.
-func (st *State) ImagesMoving() iter.Seq[*argonv1.Image] { return st.Images.Linked(moving) }
+func (st *State) ImagesMoving() iter.Seq[*catalogv1.Image] { return st.Images.Linked(moving) }
 
 // VolumesUnsettled yields the volumes that have a replica that is out of sync or being deleted. It
 // excludes the volumes that VolumesMoving yields.
-func (st *State) VolumesUnsettled() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(unsettled) }
+func (st *State) VolumesUnsettled() iter.Seq[*catalogv1.Volume] { return st.Volumes.Linked(unsettled) }
 
 // VolumesToScrub yields the volumes with a scrub requested or in progress.
-func (st *State) VolumesToScrub() iter.Seq[*argonv1.Volume] { return st.Volumes.Linked(toBeScrubbed) }
+func (st *State) VolumesToScrub() iter.Seq[*catalogv1.Volume] { return st.Volumes.Linked(toBeScrubbed) }
 
 // ClonesOfVolume yields the volumes that are based on a snapshot of the given volume.
-func (st *State) ClonesOfVolume(volumeID string) iter.Seq[*argonv1.Volume] {
+func (st *State) ClonesOfVolume(volumeID string) iter.Seq[*catalogv1.Volume] {
 	return st.Volumes.Linked(toVolume(volumeID))
 }
 
 // ClonesOfImage yields the volumes that are based on an image.
-func (st *State) ClonesOfImage(imageID string) iter.Seq[*argonv1.Volume] {
+func (st *State) ClonesOfImage(imageID string) iter.Seq[*catalogv1.Volume] {
 	return st.Volumes.Linked(toImage(imageID))
 }
 
 // ImagesOn yields the images that a server has or is fetching.
-func (st *State) ImagesOn(serverID string) iter.Seq[*argonv1.Image] {
+func (st *State) ImagesOn(serverID string) iter.Seq[*catalogv1.Image] {
 	return st.Images.Linked(toServer(serverID))
 }
 
 // CheckpointsOf yields a machine's checkpoints.
-func (st *State) CheckpointsOf(machineID string) iter.Seq[*argonv1.Checkpoint] {
+func (st *State) CheckpointsOf(machineID string) iter.Seq[*catalogv1.Checkpoint] {
 	return st.Checkpoints.Linked(toMachine(machineID))
 }
 
 // CheckpointsWith yields the checkpoints that use a volume, either through a snapshot of it or to
 // store the guest's memory.
-func (st *State) CheckpointsWith(volumeID string) iter.Seq[*argonv1.Checkpoint] {
+func (st *State) CheckpointsWith(volumeID string) iter.Seq[*catalogv1.Checkpoint] {
 	return st.Checkpoints.Linked(toVolume(volumeID))
 }
 
 // CheckpointsOn yields the checkpoints that a server is taking or has taken.
-func (st *State) CheckpointsOn(serverID string) iter.Seq[*argonv1.Checkpoint] {
+func (st *State) CheckpointsOn(serverID string) iter.Seq[*catalogv1.Checkpoint] {
 	return st.Checkpoints.Linked(toServer(serverID))
 }
 
@@ -483,7 +487,7 @@ func (st *State) Voters() (list []*argonv1.Server) {
 
 // ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the
 // current and next image of a container, or the kernel and the initrd of a machine.
-func (st *State) ImagesToRun(m *argonv1.Machine) (ids []string) {
+func (st *State) ImagesToRun(m *catalogv1.Machine) (ids []string) {
 	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
 		ids = append(ids, id)
 	}

@@ -6,6 +6,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -28,12 +29,12 @@ func create(t testing.TB, cli *clientv3.Client) *catalog.Store {
 	return s
 }
 
-func machine(name string) *argonv1.Machine {
-	return &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1}}
+func machine(name string) *catalogv1.Machine {
+	return &catalogv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1}}
 }
 
 // mustCreateMachine creates a machine in the catalog.
-func mustCreateMachine(t testing.TB, s *catalog.Store, name string) *argonv1.Machine {
+func mustCreateMachine(t testing.TB, s *catalog.Store, name string) *catalogv1.Machine {
 	t.Helper()
 	m := machine(name)
 	if err := s.Machines.Create(t.Context(), m); err != nil {

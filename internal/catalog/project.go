@@ -20,7 +20,7 @@ var projectKinds = []string{
 }
 
 // OwnedByProjects reports whether the records of a kind belong to projects.
-func OwnedByProjects(kind string) bool { return slices.Contains(projectKinds, kind) }
+func OwnedByProjects(kind string) bool { return slices.Contains(projectKinds, StoredAs(kind)) }
 
 // In returns a state with the same records that resolves names in the given project. Lookups by ID
 // and iteration still cover all projects. The state of a View resolves names in the default

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -19,12 +20,12 @@ func TestStatesAreImmutable(t *testing.T) {
 		server := rapid.SampledFrom([]string{"", "s1", "s2", "s3"})
 		type shown struct {
 			st   *State
-			want map[string]*argonv1.Machine
+			want map[string]*catalogv1.Machine
 		}
-		all := []shown{{NewState(), map[string]*argonv1.Machine{}}}
+		all := []shown{{NewState(), map[string]*catalogv1.Machine{}}}
 		for range rapid.IntRange(1, 30).Draw(t, "states") {
 			last := all[len(all)-1]
-			next := shown{last.st.Clone(), map[string]*argonv1.Machine{}}
+			next := shown{last.st.Clone(), map[string]*catalogv1.Machine{}}
 			for k, m := range last.want {
 				next.want[k] = m
 			}
@@ -35,7 +36,7 @@ func TestStatesAreImmutable(t *testing.T) {
 					delete(next.want, k)
 					continue
 				}
-				m := &argonv1.Machine{Meta: &argonv1.Meta{Id: k, Name: "n" + k}, Assignment: &argonv1.Assignment{ServerId: server.Draw(t, "on")}, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}}
+				m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: k, Name: "n" + k}, Assignment: &catalogv1.Assignment{ServerId: server.Draw(t, "on")}, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}}
 				next.st.Machines.Put(k, m)
 				next.want[k] = m
 			}
@@ -43,7 +44,7 @@ func TestStatesAreImmutable(t *testing.T) {
 		}
 		for i, s := range all {
 			for _, on := range []string{"s1", "s2", "s3"} {
-				var want []*argonv1.Machine
+				var want []*catalogv1.Machine
 				for _, k := range []string{"a", "b", "c", "d", "e"} {
 					if m := s.want[k]; m.GetAssignment().GetServerId() == on {
 						want = append(want, m)
@@ -70,7 +71,7 @@ func TestConcurrentClone(t *testing.T) {
 	st := NewState()
 	for i := range 200 {
 		id := fmt.Sprint(i)
-		st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: "s"}})
+		st.Machines.Put(id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: "s"}})
 	}
 	done := make(chan int)
 	for range 4 {
@@ -97,7 +98,7 @@ func BenchmarkChange(b *testing.B) {
 			st := NewState()
 			for i := range n {
 				id := fmt.Sprintf("%026d", i)
-				st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Assignment: &argonv1.Assignment{ServerId: fmt.Sprint(i % (n / 20))}})
+				st.Machines.Put(id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Assignment: &catalogv1.Assignment{ServerId: fmt.Sprint(i % (n / 20))}})
 			}
 			m := st.Machines.Get(fmt.Sprintf("%026d", n/2))
 			b.ReportAllocs()

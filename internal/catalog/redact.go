@@ -14,7 +14,7 @@ import (
 // Visible returns a machine, checkpoint, app or image without the fields that the given server is
 // not allowed to read. It does not modify r, and may return r itself.
 func (st *State) Visible(serverID string, r Record) Record {
-	if _, isImage := r.(*argonv1.Image); isImage {
+	if _, isImage := r.(*catalogv1.Image); isImage {
 		return redactedForCopy(r) // A server gets the health checks of its own images from its view.
 	}
 	if st.hides(serverID, r) {
@@ -30,32 +30,32 @@ func (st *State) hides(serverID string, r Record) bool {
 	return k != nil && k.hides(st, serverID, r)
 }
 
-func hidesMachine(_ *State, serverID string, r *argonv1.Machine) bool {
+func hidesMachine(_ *State, serverID string, r *catalogv1.Machine) bool {
 	return hasPrivateFields(r.GetSpec()) && !AssignedTo(r, serverID)
 }
 
-func hidesCheckpoint(st *State, serverID string, r *argonv1.Checkpoint) bool {
+func hidesCheckpoint(st *State, serverID string, r *catalogv1.Checkpoint) bool {
 	return hasPrivateFields(r.GetMachine().GetSpec()) && r.GetServerId() != serverID && !st.UsesCheckpoint(serverID, r)
 }
 
-func hidesApp(_ *State, _ string, r *argonv1.App) bool {
+func hidesApp(_ *State, _ string, r *catalogv1.App) bool {
 	private := func(old *argonv1.AppRevision) bool { return hasPrivateAppFields(old.GetSpec()) }
 	return hasPrivateAppFields(r.GetSpec()) || slices.ContainsFunc(r.GetHistory(), private)
 }
 
-func hidesImage(_ *State, _ string, r *argonv1.Image) bool {
+func hidesImage(_ *State, _ string, r *catalogv1.Image) bool {
 	return r.GetSource() != "" || r.GetConfig() != nil
 }
 
 // AssignedTo reports whether a machine is assigned to a server, or is being migrated to it.
-func AssignedTo(m *argonv1.Machine, serverID string) bool {
+func AssignedTo(m *catalogv1.Machine, serverID string) bool {
 	a := m.GetAssignment()
 	return serverID != "" && (a.GetServerId() == serverID || a.GetMigration().GetToServerId() == serverID)
 }
 
 // UsesCheckpoint reports whether a machine that is assigned to the given server owns checkpoint c
 // or is waiting to resume from c.
-func (st *State) UsesCheckpoint(serverID string, c *argonv1.Checkpoint) bool {
+func (st *State) UsesCheckpoint(serverID string, c *catalogv1.Checkpoint) bool {
 	if AssignedTo(st.Machines.Get(c.GetMachineId()), serverID) {
 		return true
 	}
@@ -83,11 +83,11 @@ func hasPrivateContainer(s *argonv1.MachineSpec) bool {
 // redacted returns a copy of a record without its private fields.
 func redacted(r Record) Record { return kindOfRecord(r).redacted(r, false) }
 
-func redactMachine(r *argonv1.Machine) { redactSpec(r.GetSpec()) }
+func redactMachine(r *catalogv1.Machine) { redactSpec(r.GetSpec()) }
 
-func redactCheckpoint(r *argonv1.Checkpoint) { redactSpec(r.GetMachine().GetSpec()) }
+func redactCheckpoint(r *catalogv1.Checkpoint) { redactSpec(r.GetMachine().GetSpec()) }
 
-func redactApp(r *argonv1.App) {
+func redactApp(r *catalogv1.App) {
 	redactAppSpec(r.GetSpec())
 	for _, old := range r.GetHistory() {
 		redactAppSpec(old.GetSpec())
@@ -101,7 +101,7 @@ func redactAppSpec(s *argonv1.AppSpec) {
 	}
 }
 
-func redactImage(r *argonv1.Image) {
+func redactImage(r *catalogv1.Image) {
 	r.Source = ""
 	if c := r.GetConfig(); c != nil {
 		c.Environment, c.Entrypoint, c.Command, c.Labels = nil, nil, nil, nil
@@ -135,20 +135,20 @@ func redactSpec(s *argonv1.MachineSpec) {
 // cluster that is recovered from the copy would run the workload with an incomplete configuration.
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
-func disableMachine(r *argonv1.Machine) {
+func disableMachine(r *catalogv1.Machine) {
 	if hasPrivateContainer(r.GetSpec()) && r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		r.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }
 
-func disableApp(r *argonv1.App) {
+func disableApp(r *catalogv1.App) {
 	if hasPrivateContainer(r.GetSpec().GetTemplate()) && r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		r.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }
 
 // disableImage removes the health check, which redactImage keeps for the servers that run the image.
-func disableImage(r *argonv1.Image) {
+func disableImage(r *catalogv1.Image) {
 	if c := r.GetConfig(); c != nil {
 		c.Health = nil
 	}

@@ -29,27 +29,27 @@ func TestPartHidesPrivateFields(t *testing.T) {
 	}
 	base := NewState()
 	base.Secrets.Put("s", &catalogv1.Secret{Meta: meta("s"), Values: []*argonv1.SecretValue{{Ciphertext: []byte(private)}}})
-	base.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", ServerId: "other", Machine: &argonv1.Machine{Spec: spec()}})
-	base.Apps.Put("p", &argonv1.App{Meta: meta("p"), Spec: &argonv1.AppSpec{Template: spec()}})
-	base.Images.Put("i", &argonv1.Image{Meta: meta("i"), Source: private, Copies: []*argonv1.ImageCopy{{ServerId: "me"}}})
-	base.Machines.Put("bus", &argonv1.Machine{
-		Meta: meta("bus"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}, Assignment: &argonv1.Assignment{ServerId: "me"},
+	base.Checkpoints.Put("c", &catalogv1.Checkpoint{Meta: meta("c"), MachineId: "m", ServerId: "other", Machine: &catalogv1.Machine{Spec: spec()}})
+	base.Apps.Put("p", &catalogv1.App{Meta: meta("p"), Spec: &argonv1.AppSpec{Template: spec()}})
+	base.Images.Put("i", &catalogv1.Image{Meta: meta("i"), Source: private, Copies: []*argonv1.ImageCopy{{ServerId: "me"}}})
+	base.Machines.Put("bus", &catalogv1.Machine{
+		Meta: meta("bus"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}}, Assignment: &catalogv1.Assignment{ServerId: "me"},
 	})
 	p, part := &followerState{serverID: "me", roster: &roster{}}, NewState()
 	for _, step := range []struct {
 		name               string
-		assignment         *argonv1.Assignment
+		assignment         *catalogv1.Assignment
 		published, replica bool
 		own                bool
 	}{
-		{name: "published elsewhere", assignment: &argonv1.Assignment{ServerId: "other"}, published: true},
-		{name: "with a replica here", assignment: &argonv1.Assignment{ServerId: "other"}, replica: true},
-		{name: "ran here", assignment: &argonv1.Assignment{LastServerId: "me"}},
-		{name: "assigned here", assignment: &argonv1.Assignment{ServerId: "me"}, own: true},
-		{name: "moved away", assignment: &argonv1.Assignment{ServerId: "other", Move: &argonv1.Move{FromServerId: "me"}}},
-		{name: "migrating here", assignment: &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: "me"}}, own: true},
+		{name: "published elsewhere", assignment: &catalogv1.Assignment{ServerId: "other"}, published: true},
+		{name: "with a replica here", assignment: &catalogv1.Assignment{ServerId: "other"}, replica: true},
+		{name: "ran here", assignment: &catalogv1.Assignment{LastServerId: "me"}},
+		{name: "assigned here", assignment: &catalogv1.Assignment{ServerId: "me"}, own: true},
+		{name: "moved away", assignment: &catalogv1.Assignment{ServerId: "other", Move: &catalogv1.Move{FromServerId: "me"}}},
+		{name: "migrating here", assignment: &catalogv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: "me"}}, own: true},
 	} {
-		st, m, v := base.Clone(), &argonv1.Machine{Meta: meta("m"), Spec: spec(), Assignment: step.assignment}, &argonv1.Volume{Meta: meta("v")}
+		st, m, v := base.Clone(), &catalogv1.Machine{Meta: meta("m"), Spec: spec(), Assignment: step.assignment}, &catalogv1.Volume{Meta: meta("v")}
 		if step.published {
 			m.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
 		}
@@ -76,7 +76,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 
 func TestBackupHooksArePrivate(t *testing.T) {
 	spec := &argonv1.AppSpec{BackupHooks: &argonv1.BackupHooks{Before: []string{"hunter2"}}}
-	for _, app := range []*argonv1.App{{Spec: spec}, {History: []*argonv1.AppRevision{{Spec: spec}}}} {
+	for _, app := range []*catalogv1.App{{Spec: spec}, {History: []*argonv1.AppRevision{{Spec: spec}}}} {
 		if value, err := proto.Marshal(NewState().Visible("me", app)); err != nil || bytes.Contains(value, []byte("hunter2")) {
 			t.Errorf("a confined server receives %q, %v", value, err)
 		}
@@ -84,7 +84,7 @@ func TestBackupHooksArePrivate(t *testing.T) {
 }
 
 func TestImageConfigIsPrivate(t *testing.T) {
-	image := &argonv1.Image{Config: &argonv1.ImageConfig{
+	image := &catalogv1.Image{Config: &argonv1.ImageConfig{
 		Entrypoint: []string{"hunter2"}, Labels: map[string]string{"a": "hunter2"},
 		Health: &argonv1.HealthCheck{Command: []string{"probe"}},
 	}}

@@ -28,7 +28,7 @@ type Remote interface {
 	// PutUsage stores the caller's usage.
 	PutUsage(ctx context.Context, u *argonv1.Usage) error
 	// PutVolumeStatus stores the status of volumes that the caller has attached.
-	PutVolumeStatus(ctx context.Context, statuses []*argonv1.VolumeStatus) error
+	PutVolumeStatus(ctx context.Context, statuses []*argonv1.PrimaryStatus) error
 	// AppendEvents stores events.
 	AppendEvents(ctx context.Context, events []*argonv1.Event) error
 }

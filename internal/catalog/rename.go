@@ -3,17 +3,19 @@ package catalog
 import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 )
 
 // PutMachine adds an update of machine m to the transaction. The update may change the machine's
 // name and addresses, and releases the old ones. The argument "was" is the machine's record before
 // the change. The commit fails with ErrExists if the new name is taken. It fails with ErrConflict
 // if an address is taken or a network no longer exists.
-func (x *Txn) PutMachine(m, was *argonv1.Machine) *Txn { return machines.replace(x, m, was) }
+func (x *Txn) PutMachine(m, was *catalogv1.Machine) *Txn {
+	return machines.replace(x.checkSpec(m), m, was)
+}
 
 // PutVolume is like PutMachine, for a volume.
-func (x *Txn) PutVolume(v, was *argonv1.Volume) *Txn { return volumes.replace(x, v, was) }
+func (x *Txn) PutVolume(v, was *catalogv1.Volume) *Txn { return volumes.replace(x, v, was) }
 
 func (t descriptor[T]) replace(x *Txn, next, previous Record) *Txn {
 	r, was := next.(T), previous.(T)
@@ -33,9 +35,9 @@ func (t descriptor[T]) replace(x *Txn, next, previous Record) *Txn {
 
 // SwapVolumeNames adds writes of two volumes of one project, and exchanges their names. It modifies
 // both records.
-func (x *Txn) SwapVolumeNames(a, b *argonv1.Volume) *Txn {
+func (x *Txn) SwapVolumeNames(a, b *catalogv1.Volume) *Txn {
 	a.Meta.Name, b.Meta.Name = b.Meta.Name, a.Meta.Name
-	for _, pair := range [][2]*argonv1.Volume{{a, b}, {b, a}} {
+	for _, pair := range [][2]*catalogv1.Volume{{a, b}, {b, a}} {
 		v, formerOwner := pair[0], pair[1]
 		if x.add(v, putting); x.err != nil {
 			break

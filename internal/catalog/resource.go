@@ -20,7 +20,10 @@ import (
 
 // NewRecord returns a record of a kind in schema.Kinds, with a new ID and an empty spec. See NewMeta.
 func (st *State) NewRecord(kind, name string) schema.Object {
-	r := kindOf(Ref{Kind: kind}).empty().(schema.Object)
+	r := schema.New(kind)
+	if StoredAs(kind) == kind {
+		r = kindOf(Ref{Kind: kind}).empty().(schema.Object)
+	}
 	return schema.Fill(r, &argonv1.Meta{Id: NewID(), Name: name, Project: scopeOf(kind, st.project)}, schema.Spec(r))
 }
 
@@ -72,6 +75,9 @@ func (st *State) Target(ref schema.Reference) schema.Object {
 
 // TargetName returns the name that users know for a stored reference. If the target is gone, it returns ref.Name.
 func (st *State) TargetName(ref schema.Reference) string {
+	if !ref.ByID {
+		return ref.Name
+	}
 	if appID, instance, ok := record.ParsePendingInstance(ref.Name); ok && st.Owns(st.Apps.Get(appID)) {
 		return instance
 	}
@@ -134,7 +140,9 @@ func toReferenced(project string, ref schema.Reference) string {
 // appendReferenceLinks adds the index keys of the references that the schema declares.
 func appendReferenceLinks(links []string, r Record) []string {
 	for _, ref := range schema.References(r) {
-		links = append(links, toReferenced(r.(schema.Object).GetMeta().GetProject(), ref))
+		if !ref.ByKind() {
+			links = append(links, toReferenced(r.(schema.Object).GetMeta().GetProject(), ref))
+		}
 	}
 	return links
 }
@@ -158,14 +166,13 @@ func (x *Txn) AllowRebinding() *Txn {
 // checkSpec fails the transaction if writing r might change a spec that only the write path may change.
 func (x *Txn) checkSpec(r Record) *Txn {
 	k := kindOfRecord(r)
-	s, isSecret := r.(*catalogv1.Secret)
-	if k == nil || schema.Kind(k.name()) == nil || isSecret && s.GetSpec() == nil { // A sealed secret has no spec.
+	if !hasUserSpec(r) || x.base == nil && isWorkload(r) {
 		return x
 	}
 	err := errSpecChanged(k.name())
 	if x.base != nil {
 		switch old := k.find(x.base, r).(schema.Object); {
-		case old.GetMeta() != nil && (sameSpec(old, r) || x.rebinds && sameSpec(withoutIDs(old), withoutIDs(r))):
+		case old.GetMeta() != nil && (sameSpec(old, r) || x.rebinds && controllerMayWrite(old, r.(schema.Object))):
 			return x
 		case old.GetMeta().GetRevision() != r.(schema.Object).GetMeta().GetRevision():
 			err = fmt.Errorf("%s: %w", k.name(), ErrConflict)
@@ -179,7 +186,38 @@ func errSpecChanged(kind string) error {
 	return fmt.Errorf("catalog: only the write path may write the spec of a %s", kind)
 }
 
-func sameSpec(a, b Record) bool { return proto.Equal(schema.Spec(a), schema.Spec(b)) }
+// hasUserSpec reports whether a record stores a spec that a user has written.
+func hasUserSpec(r Record) bool {
+	switch r := r.(type) {
+	case *catalogv1.Machine:
+		return r.GetInstanceOf() == nil
+	case *catalogv1.Secret, *catalogv1.Volume, *catalogv1.Image, *catalogv1.Store:
+		return schema.Spec(r).ProtoReflect().IsValid()
+	}
+	k := kindOfRecord(r)
+	return k != nil && schema.Kind(k.name()) != nil
+}
+
+// isWorkload reports whether r is a machine or an app. Agents write these records without a State to compare with.
+func isWorkload(r Record) bool { return machines.describes(r) || apps.describes(r) }
+
+// controllerMayWrite reports whether a spec has only new IDs, or was planned by the write path, as a rollback is.
+func controllerMayWrite(old, r schema.Object) bool {
+	return r.GetMeta().GetGeneration() > old.GetMeta().GetGeneration() || sameSpec(withoutIDs(old), withoutIDs(r))
+}
+
+func sameSpec(a, b Record) bool { return proto.Equal(desiredSpec(a), desiredSpec(b)) }
+
+// desiredSpec omits the disks that a machine lists only until its guest has released them.
+func desiredSpec(r Record) proto.Message {
+	m, _ := r.(*catalogv1.Machine)
+	if len(m.GetRun().GetDetaching()) == 0 {
+		return schema.Spec(r)
+	}
+	spec := proto.CloneOf(m.GetSpec())
+	spec.VolumeIds = record.DesiredDisks(m)
+	return spec
+}
 
 func withoutIDs(r Record) Record {
 	r = proto.Clone(r)

@@ -104,7 +104,7 @@ func TestRebindingChangesOnlyIDs(t *testing.T) {
 
 func TestDeletedInstanceKeepsItsName(t *testing.T) {
 	st := catalog.NewState()
-	st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "web"}})
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "web"}})
 	for id, want := range map[string]string{"A/web-1": "web-1", "REMOVED/web-1": "REMOVED/web-1"} {
 		if got := st.TargetName(schema.Reference{Kind: "machine", Name: id, ByID: true}); got != want {
 			t.Errorf("%s is named %q, want %q", id, got, want)

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -42,8 +42,8 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 	s, cli := newStore(t)
 	voter := &stoppingVoter{KVClient: pb.NewKVClient(cli.ActiveConnection())}
 	cli.KV = clientv3.NewKVFromKVClient(voter, cli)
-	addCPU := func(id string) (*argonv1.Machine, error) {
-		return s.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+	addCPU := func(id string) (*catalogv1.Machine, error) {
+		return s.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
 			m.Spec.Cpus++
 			return nil
 		})
@@ -79,7 +79,7 @@ func TestWriteSurvivesStoppingVoter(t *testing.T) {
 		id := mustCreateMachine(t, s, "overtaken").GetMeta().GetId()
 		voter.next = func(func()) {
 			for range 2 {
-				_, _ = s.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+				_, _ = s.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
 					m.Spec.Cpus += 10
 					return nil
 				})

@@ -112,7 +112,7 @@ func (c serverScope) image(id string) {
 
 // machine adds a machine, its disks and its checkpoints to the records that the server receives.
 // The machine is on that server or is moving to it.
-func (c serverScope) machine(m *argonv1.Machine) {
+func (c serverScope) machine(m *catalogv1.Machine) {
 	id := m.GetMeta().GetId()
 	c.add(KindMachine, id)
 	c.followed[Ref{KindMachine, id}] = struct{}{}
@@ -191,7 +191,7 @@ func (c serverScope) network(id string) {
 
 // checkpoint adds a checkpoint to the records that the server receives. It also adds the
 // checkpoint's machine and volumes, and the lease of the checkpoint's server.
-func (c serverScope) checkpoint(cp *argonv1.Checkpoint) {
+func (c serverScope) checkpoint(cp *catalogv1.Checkpoint) {
 	c.add(KindCheckpoint, cp.GetMeta().GetId())
 	c.followed[Ref{KindCheckpoint, cp.GetMeta().GetId()}] = struct{}{}
 	c.add(KindMachine, cp.GetMachineId())
@@ -257,7 +257,7 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 		}
 		return extentFull
 	}
-	if m, is := record.(*argonv1.Machine); is {
+	if m, is := record.(*catalogv1.Machine); is {
 		for _, n := range m.GetSpec().GetNetworks() {
 			if _, near := c.networks[n.GetNetworkId()]; near {
 				return extentBrief
@@ -269,14 +269,14 @@ func (c serverScope) extent(r Ref, record proto.Message) extent {
 
 // briefMachine returns a summary of machine m. A server receives this summary if one of its own
 // machines shares a network with m.
-func briefMachine(m *argonv1.Machine) *argonv1.Machine {
-	return &argonv1.Machine{
+func briefMachine(m *catalogv1.Machine) *catalogv1.Machine {
+	return &catalogv1.Machine{
 		Meta: &argonv1.Meta{
 			Id: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Project: m.GetMeta().GetProject(),
 			Labels: m.GetMeta().GetLabels(),
 		},
 		Spec:       &argonv1.MachineSpec{Networks: m.GetSpec().GetNetworks(), Shares: m.GetSpec().GetShares()},
-		Assignment: &argonv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
+		Assignment: &catalogv1.Assignment{ServerId: m.GetAssignment().GetServerId()},
 		InstanceOf: m.GetInstanceOf(),
 		Kind:       m.GetKind(),
 	}
@@ -343,12 +343,12 @@ func isLeaf(r Ref) bool {
 // records. That is the common case, because most changes affect only a record's status.
 func sameReferences(was, is proto.Message) bool {
 	switch is := is.(type) {
-	case *argonv1.Machine:
-		was, ok := was.(*argonv1.Machine)
+	case *catalogv1.Machine:
+		was, ok := was.(*catalogv1.Machine)
 		return ok && proto.Equal(was.GetAssignment(), is.GetAssignment()) && proto.Equal(was.GetRun(), is.GetRun()) &&
 			proto.Equal(was.GetSpec(), is.GetSpec())
-	case *argonv1.Volume:
-		was, ok := was.(*argonv1.Volume)
+	case *catalogv1.Volume:
+		was, ok := was.(*catalogv1.Volume)
 		a, b := was.GetAttachment(), is.GetAttachment()
 		return ok && a.GetMachineId() == b.GetMachineId() && a.GetRequestedBy() == b.GetRequestedBy() &&
 			proto.Equal(was.GetBase(), is.GetBase())
@@ -387,7 +387,7 @@ func isVoterLease(st *State, serverID string, _ *argonv1.Lease) bool {
 	return isEtcdMember(st.Servers.Get(serverID))
 }
 
-func publishesPorts(_ *State, _ string, m *argonv1.Machine) bool {
+func publishesPorts(_ *State, _ string, m *catalogv1.Machine) bool {
 	return len(m.GetSpec().GetPorts()) > 0
 }
 
@@ -534,8 +534,8 @@ func diffRecord(before, now serverScope, r Ref, servers *roster) (*peerv1.Catalo
 		record = redacted(record)
 	}
 	if is == extentBrief {
-		record = briefMachine(record.(*argonv1.Machine))
-		if was == extentBrief && proto.Equal(record, briefMachine(old.(*argonv1.Machine))) {
+		record = briefMachine(record.(*catalogv1.Machine))
+		if was == extentBrief && proto.Equal(record, briefMachine(old.(*catalogv1.Machine))) {
 			return nil, nil
 		}
 	}

@@ -111,9 +111,9 @@ func TestScopeTracksChanges(t *testing.T) {
 				case KindLease:
 					next.Leases.Put(k, &argonv1.Lease{ServerId: k, Revision: int64(n + 1)})
 				case KindImage:
-					next.Images.Put(k, &argonv1.Image{Meta: meta, Copies: []*argonv1.ImageCopy{{ServerId: server.Draw(t, "copy")}}})
+					next.Images.Put(k, &catalogv1.Image{Meta: meta, Copies: []*argonv1.ImageCopy{{ServerId: server.Draw(t, "copy")}}})
 				case KindVolume:
-					v := &argonv1.Volume{Meta: meta, Replicas: []*argonv1.Replica{{ServerId: server.Draw(t, "replica")}}}
+					v := &catalogv1.Volume{Meta: meta, Replicas: []*argonv1.Replica{{ServerId: server.Draw(t, "replica")}}}
 					if at := server.Draw(t, "attached"); at != "" {
 						v.Attachment = &argonv1.Attachment{ServerId: at, MachineId: perhaps.Draw(t, "for")}
 					}
@@ -124,7 +124,7 @@ func TestScopeTracksChanges(t *testing.T) {
 					}
 					next.Volumes.Put(k, v)
 				case KindMachine:
-					m := &argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}, Assignment: &argonv1.Assignment{ServerId: server.Draw(t, "on"), LastServerId: server.Draw(t, "ran on")}}
+					m := &catalogv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{VolumeIds: []string{id.Draw(t, "disk")}}, Assignment: &catalogv1.Assignment{ServerId: server.Draw(t, "on"), LastServerId: server.Draw(t, "ran on")}}
 					if disk := perhaps.Draw(t, "disk that it lets go of"); disk != "" {
 						m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: disk}}}
 					}
@@ -137,7 +137,7 @@ func TestScopeTracksChanges(t *testing.T) {
 					if in := perhaps.Draw(t, "in"); in != "" {
 						m.Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: in}}
 					}
-					m.Run = &argonv1.MachineRun{Resume: &argonv1.Resume{CheckpointId: perhaps.Draw(t, "from")}}
+					m.Run = &catalogv1.MachineRun{Resume: &argonv1.Resume{CheckpointId: perhaps.Draw(t, "from")}}
 					next.Machines.Put(k, m)
 				case KindNetwork:
 					next.Networks.Put(k, &catalogv1.Network{Meta: meta, Spec: &argonv1.NetworkSpec{
@@ -151,9 +151,9 @@ func TestScopeTracksChanges(t *testing.T) {
 				case KindFirewallRule:
 					next.Firewall.Put(k, &catalogv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
-					next.Checkpoints.Put(k, &argonv1.Checkpoint{Meta: meta, MachineId: id.Draw(t, "of"), ServerId: server.Draw(t, "by"), MemoryVolumeId: perhaps.Draw(t, "memory")})
+					next.Checkpoints.Put(k, &catalogv1.Checkpoint{Meta: meta, MachineId: id.Draw(t, "of"), ServerId: server.Draw(t, "by"), MemoryVolumeId: perhaps.Draw(t, "memory")})
 				case KindVolumeStatus:
-					next.VolumeStatus.Put(k, &argonv1.VolumeStatus{VolumeId: k, ScrubbedBytes: uint64(n + 1)})
+					next.VolumeStatus.Put(k, &argonv1.PrimaryStatus{VolumeId: k, ScrubbedBytes: uint64(n + 1)})
 				}
 			}
 			if rapid.IntRange(0, 9).Draw(t, "full reload") == 0 {
@@ -195,37 +195,37 @@ func TestScopeTracksChanges(t *testing.T) {
 // TestServerScope lists the records that a server's reconcilers see.
 func TestServerScope(t *testing.T) {
 	st := NewState()
-	machine := func(id string, a *argonv1.Assignment, volumes ...string) *argonv1.Machine {
-		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: a, Spec: &argonv1.MachineSpec{VolumeIds: volumes}, Run: &argonv1.MachineRun{}}
+	machine := func(id string, a *catalogv1.Assignment, volumes ...string) *catalogv1.Machine {
+		m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: a, Spec: &argonv1.MachineSpec{VolumeIds: volumes}, Run: &catalogv1.MachineRun{}}
 		st.Machines.Put(id, m)
 		return m
 	}
 	volume := func(id, server string, base *argonv1.Base) {
-		st.Volumes.Put(id, &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, Base: base, Replicas: []*argonv1.Replica{{ServerId: server}}})
+		st.Volumes.Put(id, &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, Base: base, Replicas: []*argonv1.Replica{{ServerId: server}}})
 	}
 	for _, id := range []string{"me", "other"} {
 		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
-		st.Images.Put("image of "+id, &argonv1.Image{Meta: &argonv1.Meta{Id: "image of " + id, Name: id}, Copies: []*argonv1.ImageCopy{{ServerId: "other"}}})
-		st.Checkpoints.Put("checkpoint of "+id, &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "checkpoint of " + id, Name: id}, MachineId: "runs on " + id, MemoryVolumeId: "memory of " + id})
+		st.Images.Put("image of "+id, &catalogv1.Image{Meta: &argonv1.Meta{Id: "image of " + id, Name: id}, Copies: []*argonv1.ImageCopy{{ServerId: "other"}}})
+		st.Checkpoints.Put("checkpoint of "+id, &catalogv1.Checkpoint{Meta: &argonv1.Meta{Id: "checkpoint of " + id, Name: id}, MachineId: "runs on " + id, MemoryVolumeId: "memory of " + id})
 		volume("disk of "+id, "other", &argonv1.Base{VolumeId: "parent of " + id})
 		volume("parent of "+id, "other", &argonv1.Base{ImageId: "image of " + id})
 		volume("memory of "+id, "other", nil)
 		volume("replica on "+id, id, nil)
 		volume("disk that comes to "+id, "other", nil)
-		machine("runs on "+id, &argonv1.Assignment{ServerId: id}, "disk of "+id)
-		machine("comes to "+id, &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: id}}, "disk that comes to "+id)
-		machine("ran on "+id, &argonv1.Assignment{LastServerId: id})
+		machine("runs on "+id, &catalogv1.Assignment{ServerId: id}, "disk of "+id)
+		machine("comes to "+id, &catalogv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{ToServerId: id}}, "disk that comes to "+id)
+		machine("ran on "+id, &catalogv1.Assignment{LastServerId: id})
 		st.Networks.Put("outside "+id, &catalogv1.Network{Meta: &argonv1.Meta{Id: "outside " + id, Name: id}})
 		st.FloatingIPs.Put("leads to "+id, &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "leads to " + id, Name: id}, Spec: &argonv1.FloatingIPSpec{
 			NetworkId: "outside " + id, To: &argonv1.FloatingIPTarget{MachineId: "runs on " + id},
 		}})
 		st.FloatingIPs.Put("leaves "+id, &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "leaves " + id, Name: id}, PendingReleases: []*catalogv1.FloatingIPRelease{{ServerId: id}}})
-		machine("has a disk on "+id, &argonv1.Assignment{ServerId: "other"}, "replica on "+id)
+		machine("has a disk on "+id, &catalogv1.Assignment{ServerId: "other"}, "replica on "+id)
 	}
 	for _, id := range []string{"runs on me", "has a disk on other"} {
 		st.Machines.Get(id).Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: "shop"}}
 	}
-	machine("published", &argonv1.Assignment{ServerId: "other"}).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
+	machine("published", &catalogv1.Assignment{ServerId: "other"}).Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 80}}
 	st.Relink()
 	p := &followerState{serverID: "me", roster: &roster{}}
 	news, err := p.advance(st, Changes{All: true}, nil)
@@ -248,7 +248,7 @@ func TestServerScope(t *testing.T) {
 	// that machine's record.
 	next = next.Clone()
 	near := proto.CloneOf(next.Machines.Get("has a disk on me"))
-	near.Status = &argonv1.MachineStatus{Reason: "new"}
+	near.Status = &catalogv1.MachineStatus{Reason: "new"}
 	next.Machines.Put("has a disk on me", near)
 	changes = Changes{Refs: map[Ref]struct{}{{KindMachine, "has a disk on me"}: {}}}
 	if left := p.scope.structuralChanges(next, changes); len(left.Refs) > 0 {
@@ -260,11 +260,11 @@ func TestServerScope(t *testing.T) {
 	// If a remote machine merely shares a network with a local machine, the server is sent only the
 	// remote machine's location.
 	for _, c := range []struct {
-		change func(*argonv1.Machine)
+		change func(*catalogv1.Machine)
 		told   int
 	}{
-		{func(m *argonv1.Machine) { m.Status = &argonv1.MachineStatus{Reason: "new"} }, 0},
-		{func(m *argonv1.Machine) { m.Assignment.ServerId = "another" }, 1},
+		{func(m *catalogv1.Machine) { m.Status = &catalogv1.MachineStatus{Reason: "new"} }, 0},
+		{func(m *catalogv1.Machine) { m.Assignment.ServerId = "another" }, 1},
 	} {
 		next = next.Clone()
 		member := proto.CloneOf(next.Machines.Get("has a disk on other"))
@@ -321,14 +321,14 @@ func BenchmarkPart(b *testing.B) {
 			st.Servers.Put(id("s", s), &argonv1.Server{Meta: &argonv1.Meta{Id: id("s", s), Name: id("s", s)}, Roles: record.AllRoles(), Address: "192.0.2.1:7440", Version: "1"})
 		}
 		for v := range 40 * servers {
-			st.Volumes.Put(id("v", v), &argonv1.Volume{Meta: &argonv1.Meta{Id: id("v", v), Name: id("v", v)}, Replicas: []*argonv1.Replica{
+			st.Volumes.Put(id("v", v), &catalogv1.Volume{Meta: &argonv1.Meta{Id: id("v", v), Name: id("v", v)}, Replicas: []*argonv1.Replica{
 				{Id: 1, ServerId: id("s", v%servers)}, {Id: 2, ServerId: id("s", (v+7)%servers)},
 			}})
 		}
 		for m := range 20 * servers {
-			st.Machines.Put(id("m", m), &argonv1.Machine{
+			st.Machines.Put(id("m", m), &catalogv1.Machine{
 				Meta: &argonv1.Meta{Id: id("m", m), Name: id("m", m)}, Spec: &argonv1.MachineSpec{VolumeIds: []string{id("v", m)}},
-				Assignment: &argonv1.Assignment{ServerId: id("s", m%servers)},
+				Assignment: &catalogv1.Assignment{ServerId: id("s", m%servers)},
 			})
 		}
 		b.Run(fmt.Sprintf("servers=%d", servers), func(b *testing.B) {
@@ -355,13 +355,13 @@ func BenchmarkPart(b *testing.B) {
 // not.
 func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
-	st.Machines.Put("b", &argonv1.Machine{
+	st.Machines.Put("b", &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "b"}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
-		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &argonv1.Assignment{ServerId: "s1"},
+		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &catalogv1.Assignment{ServerId: "s1"},
 	})
-	st.Apps.Put("web", &argonv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
+	st.Apps.Put("web", &catalogv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
 	next := st.Clone()
-	next.Apps.Put("new", &argonv1.App{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
+	next.Apps.Put("new", &catalogv1.App{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
 	for server, want := range map[string]bool{"s1": true, "s2": false} {
 		near := computeScope(st, server, nil)
 		if has := near.extent(Ref{KindApp, "web"}, st.Apps.Get("web")) == extentFull; has != want {

@@ -12,8 +12,8 @@ import (
 func TestSecretScope(t *testing.T) {
 	st := NewState()
 	st.Secrets.Put("S", &catalogv1.Secret{Meta: &argonv1.Meta{Id: "S", Name: "db"}})
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &argonv1.Assignment{ServerId: "A"},
+	m := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "app-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G"}, Assignment: &catalogv1.Assignment{ServerId: "A"},
 		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Secrets: []*argonv1.SecretRef{{Name: "db"}, {Name: "db", Variable: "X"}}}},
 	}
 	st.Machines.Put("M", m)

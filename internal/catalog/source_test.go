@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -154,10 +155,10 @@ func (w *partialViewFixture) newView(t *testing.T) *catalog.View {
 }
 
 // run creates a machine that is assigned to a server.
-func (w *partialViewFixture) run(t *testing.T, name, on string) *argonv1.Machine {
+func (w *partialViewFixture) run(t *testing.T, name, on string) *catalogv1.Machine {
 	t.Helper()
 	m := machine(name)
-	m.Assignment = &argonv1.Assignment{ServerId: w.ids[on]}
+	m.Assignment = &catalogv1.Assignment{ServerId: w.ids[on]}
 	if err := w.store.Machines.Create(t.Context(), m); err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +185,7 @@ func TestPartialView(t *testing.T) {
 	}
 	other.Assignment.ServerId = w.ids["me"]
 	mine.Assignment.ServerId = w.ids["one"]
-	for _, m := range []*argonv1.Machine{mine, other} {
+	for _, m := range []*catalogv1.Machine{mine, other} {
 		if err := w.store.Machines.Put(t.Context(), m); err != nil {
 			t.Fatal(err)
 		}
@@ -299,7 +300,7 @@ func TestViewSwitchesBetweenPartialAndFull(t *testing.T) {
 // A volume that was requested with Include stays in the view until it is released.
 func TestIncludedVolume(t *testing.T) {
 	w := newPartialViewFixture(t)
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Name: "v"}}
 	if err := w.store.Volumes.Create(t.Context(), v); err != nil {
 		t.Fatal(err)
 	}

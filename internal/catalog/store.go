@@ -57,14 +57,14 @@ type Store struct {
 	etcd etcd
 
 	Servers     Table[*argonv1.Server]
-	Images      Table[*argonv1.Image]
-	Volumes     Table[*argonv1.Volume]
-	Machines    Table[*argonv1.Machine]
+	Images      Table[*catalogv1.Image]
+	Volumes     Table[*catalogv1.Volume]
+	Machines    Table[*catalogv1.Machine]
 	Networks    Table[*catalogv1.Network]
 	Firewall    Table[*catalogv1.FirewallRule]
-	Apps        Table[*argonv1.App]
+	Apps        Table[*catalogv1.App]
 	Secrets     Table[*catalogv1.Secret]
-	Stores      Table[*argonv1.Store]
+	Stores      Table[*catalogv1.Store]
 	Credentials Table[*argonv1.Credential]
 	Tasks       Table[*argonv1.Task]
 	BackupJobs  Table[*argonv1.BackupJob]
@@ -76,7 +76,7 @@ type Store struct {
 	Audit *Events
 
 	FloatingIPs Table[*catalogv1.FloatingIP]
-	Checkpoints Table[*argonv1.Checkpoint]
+	Checkpoints Table[*catalogv1.Checkpoint]
 	Clients     Table[*argonv1.ClientCertificate]
 }
 
@@ -170,16 +170,16 @@ func newStore(e etcd) *Store {
 	return &Store{
 		etcd:        e,
 		Servers:     &table[*argonv1.Server]{e, servers},
-		Images:      &table[*argonv1.Image]{e, images},
-		Volumes:     &table[*argonv1.Volume]{e, volumes},
-		Machines:    &table[*argonv1.Machine]{e, machines},
+		Images:      &table[*catalogv1.Image]{e, images},
+		Volumes:     &table[*catalogv1.Volume]{e, volumes},
+		Machines:    &table[*catalogv1.Machine]{e, machines},
 		Networks:    &table[*catalogv1.Network]{e, networks},
 		FloatingIPs: &table[*catalogv1.FloatingIP]{e, floatingIPs},
 		Firewall:    &table[*catalogv1.FirewallRule]{e, firewall},
-		Apps:        &table[*argonv1.App]{e, apps},
+		Apps:        &table[*catalogv1.App]{e, apps},
 		Secrets:     &table[*catalogv1.Secret]{e, secrets},
-		Stores:      &table[*argonv1.Store]{e, stores},
-		Checkpoints: &table[*argonv1.Checkpoint]{e, checkpoints},
+		Stores:      &table[*catalogv1.Store]{e, stores},
+		Checkpoints: &table[*catalogv1.Checkpoint]{e, checkpoints},
 		Clients:     &table[*argonv1.ClientCertificate]{e, clients},
 		Credentials: &table[*argonv1.Credential]{e, credentials},
 		Tasks:       &table[*argonv1.Task]{e, tasks},
@@ -289,7 +289,7 @@ func (e etcd) revision(ctx context.Context) (int64, error) {
 }
 
 // PutVolumeStatus stores the status that the volumes' primaries report. The last write wins.
-func (s *Store) PutVolumeStatus(ctx context.Context, st ...*argonv1.VolumeStatus) error {
+func (s *Store) PutVolumeStatus(ctx context.Context, st ...*argonv1.PrimaryStatus) error {
 	if remote := s.etcd.remote(); remote != nil {
 		return remote.PutVolumeStatus(ctx, st)
 	}
@@ -416,9 +416,9 @@ func Unavailable(err error) bool {
 
 // machineParts allocates any missing submessages of a machine record, so that callers can assign to
 // their fields.
-func machineParts(m *argonv1.Machine) {
+func machineParts(m *catalogv1.Machine) {
 	m.Spec = cmp.Or(m.Spec, &argonv1.MachineSpec{})
-	m.Run = cmp.Or(m.Run, &argonv1.MachineRun{})
-	m.Assignment = cmp.Or(m.Assignment, &argonv1.Assignment{})
-	m.Status = cmp.Or(m.Status, &argonv1.MachineStatus{})
+	m.Run = cmp.Or(m.Run, &catalogv1.MachineRun{})
+	m.Assignment = cmp.Or(m.Assignment, &catalogv1.Assignment{})
+	m.Status = cmp.Or(m.Status, &catalogv1.MachineStatus{})
 }

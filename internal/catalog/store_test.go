@@ -84,9 +84,9 @@ func TestVolumeStatus(t *testing.T) {
 	s, _ := newStore(t)
 	v := runView(t, s)
 	ctx := t.Context()
-	show := func() *argonv1.VolumeStatus { return synced(t, v).VolumeStatus.Get("v") }
+	show := func() *argonv1.PrimaryStatus { return synced(t, v).VolumeStatus.Get("v") }
 	for _, condition := range []argonv1.VolumeCondition{argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, argonv1.VolumeCondition_VOLUME_CONDITION_SERVING} {
-		if err := s.PutVolumeStatus(ctx, &argonv1.VolumeStatus{VolumeId: "v", Condition: condition}); err != nil {
+		if err := s.PutVolumeStatus(ctx, &argonv1.PrimaryStatus{VolumeId: "v", Condition: condition}); err != nil {
 			t.Fatal(err)
 		}
 		if got := show().GetCondition(); got != condition {
@@ -101,7 +101,7 @@ func TestVolumeStatus(t *testing.T) {
 	if got := show(); got != nil {
 		t.Errorf("the view still shows %v", got)
 	}
-	if err := s.PutVolumeStatus(ctx, &argonv1.VolumeStatus{}); err == nil {
+	if err := s.PutVolumeStatus(ctx, &argonv1.PrimaryStatus{}); err == nil {
 		t.Error("status without a volume ID was accepted")
 	}
 }

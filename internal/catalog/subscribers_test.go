@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -15,16 +16,16 @@ func TestSubscriberNotification(t *testing.T) {
 	for _, id := range []string{"a", "b", "c"} {
 		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}, Roles: record.AllRoles()})
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
-		st.Machines.Put("on "+id, &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: "on " + id, Name: id}, Assignment: &argonv1.Assignment{ServerId: id}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk of " + id}},
+		st.Machines.Put("on "+id, &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: "on " + id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: id}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk of " + id}},
 		})
 	}
 	for _, id := range []string{"on a", "on b"} {
 		st.Machines.Get(id).Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: "shop"}}
 	}
-	st.Volumes.Put("disk of c", &argonv1.Volume{Meta: &argonv1.Meta{Id: "disk of c"}, Replicas: []*argonv1.Replica{{ServerId: "b"}, {ServerId: "c"}}})
+	st.Volumes.Put("disk of c", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "disk of c"}, Replicas: []*argonv1.Replica{{ServerId: "b"}, {ServerId: "c"}}})
 	st.Relink()
-	change := func(id string, do func(*argonv1.Machine)) func(*State) {
+	change := func(id string, do func(*catalogv1.Machine)) func(*State) {
 		return func(st *State) {
 			m := proto.CloneOf(st.Machines.Get(id))
 			do(m)
@@ -37,10 +38,10 @@ func TestSubscriberNotification(t *testing.T) {
 		change func(*State)
 		hear   string
 	}{
-		{"machine status", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Status = &argonv1.MachineStatus{Reason: "new"} }), "a"},
-		{"machine moves: servers in its network", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "elsewhere" }), "ab"},
-		{"machine moves to a subscriber", Ref{KindMachine, "on a"}, change("on a", func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), "abc"},
-		{"volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &argonv1.Volume{}) }, "bc"},
+		{"machine status", Ref{KindMachine, "on a"}, change("on a", func(m *catalogv1.Machine) { m.Status = &catalogv1.MachineStatus{Reason: "new"} }), "a"},
+		{"machine moves: servers in its network", Ref{KindMachine, "on a"}, change("on a", func(m *catalogv1.Machine) { m.Assignment.ServerId = "elsewhere" }), "ab"},
+		{"machine moves to a subscriber", Ref{KindMachine, "on a"}, change("on a", func(m *catalogv1.Machine) { m.Assignment.ServerId = "c" }), "abc"},
+		{"volume", Ref{KindVolume, "disk of c"}, func(st *State) { st.Volumes.Put("disk of c", &catalogv1.Volume{}) }, "bc"},
 		{"lease of a server that shares a volume", Ref{KindLease, "c"}, func(st *State) { st.Leases.Delete("c") }, "bc"},
 		{"server load", Ref{KindServer, "c"}, func(st *State) {
 			st.Servers.Put("c", &argonv1.Server{Meta: &argonv1.Meta{Id: "c", Name: "c", Revision: 2}, Roles: record.AllRoles(), BusyPercent: 50})

@@ -12,7 +12,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -223,7 +222,7 @@ func (t *table[T]) Update(ctx context.Context, id string, change func(T) error) 
 			return r, err
 		}
 		var old Record
-		if schema.Kind(t.kind) != nil {
+		if hasUserSpec(r) && !isWorkload(r) {
 			old = proto.Clone(r)
 		}
 		if err := change(r); err != nil {

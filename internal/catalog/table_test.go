@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -58,13 +59,13 @@ func TestRejectedWrites(t *testing.T) {
 	if err := s.Machines.Delete(ctx, proto.CloneOf(gone)); err != nil {
 		t.Fatal(err)
 	}
-	with := func(m *argonv1.Machine, change func(*argonv1.Machine)) *argonv1.Machine {
+	with := func(m *catalogv1.Machine, change func(*catalogv1.Machine)) *catalogv1.Machine {
 		m = proto.CloneOf(m)
 		change(m)
 		return m
 	}
-	unread := with(web, func(m *argonv1.Machine) { m.Meta.Revision = 0 })
-	renamed := with(web, func(m *argonv1.Machine) { m.Meta.Name = "other" })
+	unread := with(web, func(m *catalogv1.Machine) { m.Meta.Revision = 0 })
+	renamed := with(web, func(m *catalogv1.Machine) { m.Meta.Name = "other" })
 	before := content(t, cli)
 	for _, tc := range []struct {
 		what string
@@ -82,7 +83,7 @@ func TestRejectedWrites(t *testing.T) {
 		{"Delete without a revision", s.Machines.Delete(ctx, unread), nil, `write machine "web": record was not read first`},
 		{"Put under another name", s.Machines.Put(ctx, renamed), nil, `machine "other": name cannot be changed`},
 		{"Delete under another name", s.Machines.Delete(ctx, renamed), nil, `machine "other": name cannot be changed`},
-		{"no name", s.Machines.Create(ctx, &argonv1.Machine{}), nil, `invalid machine name ""`},
+		{"no name", s.Machines.Create(ctx, &catalogv1.Machine{}), nil, `invalid machine name ""`},
 		{"slash in name", s.Machines.Create(ctx, machine("a/b")), nil, `invalid machine name "a/b"`},
 		{"slash in ID", s.Tokens.Create(ctx, &argonv1.Token{Id: "a/b"}), nil, `invalid token ID "a/b"`},
 		{"token without an ID", s.Tokens.Create(ctx, &argonv1.Token{}), nil, `invalid token ID ""`},
@@ -151,7 +152,7 @@ func TestUpdateStops(t *testing.T) {
 	for _, tc := range []struct {
 		stop, want error
 	}{{catalog.ErrUnchanged, nil}, {errUsed, errUsed}} {
-		got, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		got, err := s.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			m.Spec.Cpus++
 			return tc.stop
 		})
@@ -162,7 +163,7 @@ func TestUpdateStops(t *testing.T) {
 	if got, err := s.Machines.ByName(ctx, "m"); err != nil || !proto.Equal(got, m) {
 		t.Errorf("aborted Update wrote the record: %v, %v", got, err)
 	}
-	if _, err := s.Machines.Update(ctx, "none", func(*argonv1.Machine) error { return nil }); !errors.Is(err, catalog.ErrNotFound) {
+	if _, err := s.Machines.Update(ctx, "none", func(*catalogv1.Machine) error { return nil }); !errors.Is(err, catalog.ErrNotFound) {
 		t.Errorf("Update of a missing record: %v, want ErrNotFound", err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Txn is an atomic change to several records of any kind. Each record may appear in a Txn only
@@ -73,12 +74,14 @@ func (x *Txn) Preview(st *State) (next *State, writes []Write) {
 func (x *Txn) Put(r Record) *Txn { return x.checkSpec(r).add(r, putting) }
 
 // Touch adds a write of r with its content unchanged. It does nothing if the transaction already
-// changes that record.
+// changes that record, and a later change of the record replaces it.
 func (x *Txn) Touch(r Record) *Txn {
 	if c, err := changeOf(r, putting); err == nil && x.covers(c.key) {
 		return x
 	}
-	return x.Put(r)
+	x.Put(r)
+	x.changes[len(x.changes)-1].touch = true
+	return x
 }
 
 // Require makes the transaction fail if r has changed since it was read. Unlike Touch, it writes nothing, so
@@ -91,6 +94,14 @@ func (x *Txn) Require(r Record) *Txn {
 		x.changes = append(x.changes, change{what: c.what, key: c.key, guards: c.guards[:1]})
 	}
 	return x
+}
+
+// Creates reports whether the transaction creates a record with the given kind and name, in any project.
+func (x *Txn) Creates(kind, name string) bool {
+	return slices.ContainsFunc(x.changes, func(c change) bool {
+		r, ok := c.record.(record.Named)
+		return ok && c.verb == creating && r.GetMeta().GetName() == name && kindOfRecord(c.record).name() == kind
+	})
 }
 
 // covers reports whether the transaction already changes or compares a key.
@@ -204,6 +215,7 @@ func (x *Txn) add(r Record, v verb) *Txn {
 		x.onWrite(r, v == creating)
 	}
 	c, err := changeOf(r, v)
+	x.changes = slices.DeleteFunc(x.changes, func(other change) bool { return other.touch && other.key == c.key })
 	for _, other := range x.changes {
 		if err == nil && other.key == c.key {
 			err = fmt.Errorf("catalog: %s appears twice in one transaction", c.what)
@@ -231,6 +243,7 @@ type change struct {
 	key    string
 	record Record // nil if the change belongs to no table
 	verb   verb
+	touch  bool // See Txn.Touch.
 	// grows is true if the change enlarges the catalog. A full catalog rejects such changes.
 	grows  bool
 	part   contentPart

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -26,7 +27,7 @@ func TestTxnIsAllOrNothing(t *testing.T) {
 	if err := s.Machines.Delete(ctx, proto.CloneOf(gone)); err != nil {
 		t.Fatal(err)
 	}
-	disk := func() *argonv1.Volume { return &argonv1.Volume{Meta: &argonv1.Meta{Name: "disk"}} }
+	disk := func() *catalogv1.Volume { return &catalogv1.Volume{Meta: &argonv1.Meta{Name: "disk"}} }
 	before := content(t, cli)
 	for _, tc := range []struct {
 		what string
@@ -39,7 +40,7 @@ func TestTxnIsAllOrNothing(t *testing.T) {
 		{"a deleted record", s.Txn().Create(disk()).Delete(gone), catalog.ErrNotFound, `machine "gone": not found`},
 		{"a record twice", s.Txn().Create(disk()).Put(web).Delete(web), nil, `catalog: machine "web" appears twice in one transaction`},
 		{"a record without a table", s.Txn().Create(disk()).Put(&argonv1.Cluster{}), nil, `catalog: *argonv1.Cluster cannot be part of a transaction`},
-		{"a record without a name", s.Txn().Create(&argonv1.Machine{}).Create(disk()), nil, `catalog: invalid machine name ""`},
+		{"a record without a name", s.Txn().Create(&catalogv1.Machine{}).Create(disk()), nil, `catalog: invalid machine name ""`},
 	} {
 		err := tc.txn.Commit(ctx)
 		if err == nil || err.Error() != tc.says || tc.is != nil && !errors.Is(err, tc.is) {
@@ -58,13 +59,13 @@ func TestTxn(t *testing.T) {
 		t.Error("new transaction is not empty, or fails to commit")
 	}
 	web, gone := mustCreateMachine(t, s, "web"), mustCreateMachine(t, s, "gone")
-	disk := &argonv1.Volume{Meta: &argonv1.Meta{Name: "disk"}}
+	disk := &catalogv1.Volume{Meta: &argonv1.Meta{Name: "disk"}}
 	change := proto.CloneOf(web)
 	change.Spec.Cpus = 9
 	put := proto.CloneOf(change)
 	txn := s.Txn().Create(disk).Put(change).Delete(gone).
 		Create(&argonv1.Server{Meta: &argonv1.Meta{Name: "web"}, Roles: record.AllRoles()}). // names are unique only within a kind
-		Create(&argonv1.Image{Meta: &argonv1.Meta{Name: "web"}}).
+		Create(&catalogv1.Image{Meta: &argonv1.Meta{Name: "web"}}).
 		Create(&argonv1.Token{Id: "x"})
 	if txn.Empty() {
 		t.Error("Empty = true for a transaction with changes")
@@ -96,7 +97,7 @@ func TestConcurrentTxnsPreserveSum(t *testing.T) {
 	var ids []string
 	for i := range accounts {
 		m := machine(fmt.Sprint("m", i))
-		m.Assignment = &argonv1.Assignment{Epoch: 100}
+		m.Assignment = &catalogv1.Assignment{Epoch: 100}
 		if err := s.Machines.Create(ctx, m); err != nil {
 			t.Fatal(err)
 		}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -110,9 +111,9 @@ func TestViewEqualsCatalog(t *testing.T) {
 			case 0, 1:
 				alter(ctx, t, s.Servers, &argonv1.Server{Meta: &argonv1.Meta{Name: name}, Roles: record.AllRoles()})
 			case 2, 3:
-				alter(ctx, t, s.Images, &argonv1.Image{Meta: &argonv1.Meta{Name: name}})
+				alter(ctx, t, s.Images, &catalogv1.Image{Meta: &argonv1.Meta{Name: name}})
 			case 4, 5:
-				alter(ctx, t, s.Volumes, &argonv1.Volume{Meta: &argonv1.Meta{Name: name}})
+				alter(ctx, t, s.Volumes, &catalogv1.Volume{Meta: &argonv1.Meta{Name: name}})
 			case 6, 7:
 				alter(ctx, t, s.Machines, machine(name))
 			case 8:
@@ -139,7 +140,7 @@ func TestViewEqualsCatalog(t *testing.T) {
 // follower maintains a copy of a view's machines from a feed.
 type follower struct {
 	feed     *catalog.Feed
-	machines map[string]*argonv1.Machine
+	machines map[string]*catalogv1.Machine
 	// incremental counts the incremental updates received.
 	incremental int
 }

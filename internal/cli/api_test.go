@@ -24,6 +24,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
@@ -40,12 +41,12 @@ type fakeAPI struct {
 	argonv1connect.UnimplementedResourceServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 
-	// listed is the last ListMachines request.
-	listed   *argonv1.ListMachinesRequest
+	// listed is the last ListResources request.
+	listed   *argonv1.ListResourcesRequest
 	mu       sync.Mutex
-	created  *argonv1.CreateMachineRequest
+	created  *argonv1.Machine
 	imported []byte
-	// states lists the successive states that GetMachine returns. The last one repeats.
+	// states lists the successive states that getMachine returns. The last one repeats.
 	states []argonv1.MachineState
 	// busy is the number of further responses in which the fake reports that an operation on the
 	// volume is in progress.
@@ -64,25 +65,26 @@ var (
 		Address: "10.0.0.1", VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER,
 		Capacity: &argonv1.Resources{Cpus: 4, MemoryBytes: 8 << 30, DiskBytes: 100 << 30},
 	}}
-	volume1 = &argonv1.VolumeView{Health: argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED, Advice: "add a server", Base: "image debian", Activity: []string{"growing to 20 GiB"}, Usage: usage1.GetReplicas(), Volume: &argonv1.Volume{
-		Meta: &argonv1.Meta{Id: "01V1", Name: "db", Created: created}, SizeBytes: 10 << 30, DesiredReplicas: 2,
+	volume1 = &argonv1.Volume{Meta: &argonv1.Meta{Id: "01V1", Name: "db", Created: created}, Spec: &argonv1.VolumeSpec{Replicas: 2}, Status: &argonv1.VolumeStatus{
+		Health: argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED, Advice: "add a server", Base: "image debian", Activity: []string{"growing to 20 GiB"}, Usage: usage1.GetReplicas(),
+		SizeBytes: 10 << 30, Trusted: true,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "01S1", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	}}
 	snapshot1 = &argonv1.SnapshotView{Volume: "db", Servers: []string{"s1", "s2"}, Clones: []string{"test"}, Snapshot: &argonv1.Snapshot{
 		Id: 1, Name: "monday", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Generation: 7, Created: created, Group: "01G1", GroupSize: 2,
 	}}
-	image1 = &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, SizeBytes: 2 << 30, SourceFormat: "qcow2", Sha256: strings.Repeat("ab", 32)}
+	image1 = &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, Status: &argonv1.ImageStatus{SizeBytes: 2 << 30, SourceFormat: "qcow2", Sha256: strings.Repeat("ab", 32)}}
 	event1 = &argonv1.Event{Id: "01E1", Time: created, Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "machine", SubjectName: "web", Reason: "machine-lost", Message: "its server is gone"}
 )
 
-func fakeMachine(state argonv1.MachineState) *argonv1.MachineView {
-	return &argonv1.MachineView{ServerName: "s1", VolumeNames: []string{"web"}, Machine: &argonv1.Machine{
+func fakeMachine(state argonv1.MachineState) *argonv1.Machine {
+	return &argonv1.Machine{
 		Meta: &argonv1.Meta{Id: "01M1", Name: "web", Created: created}, Spec: &argonv1.MachineSpec{
 			Cpus: 1, MemoryBytes: 512 << 20,
 			Ports: []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}},
-		}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-		Status: &argonv1.MachineStatus{State: state, Reason: "for a reason", Since: created},
-	}}
+		},
+		Status: &argonv1.MachineStatus{State: state, Reason: "for a reason", Since: created, ServerName: "s1", VolumeNames: []string{"web"}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+	}
 }
 
 func respond[T any](msg *T) (*T, error) { return msg, nil }
@@ -114,8 +116,8 @@ func (f *fakeAPI) GetServer(context.Context, *argonv1.GetServerRequest) (*argonv
 	return respond(&argonv1.GetServerResponse{Server: server1})
 }
 
-func (f *fakeAPI) ListImages(context.Context, *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
-	return respond(&argonv1.ListImagesResponse{})
+func (f *fakeAPI) ListImages(context.Context, *argonv1.ListResourcesRequest) (*argonv1.ListResourcesResponse, error) {
+	return respond(&argonv1.ListResourcesResponse{})
 }
 
 func (f *fakeAPI) ImportImage(_ context.Context, s *connect.BidiStream[argonv1.ImportImageRequest, argonv1.ImportImageResponse]) error {
@@ -141,11 +143,7 @@ func (f *fakeAPI) ImportImage(_ context.Context, s *connect.BidiStream[argonv1.I
 	}
 }
 
-func (f *fakeAPI) ListVolumes(context.Context, *argonv1.ListVolumesRequest) (*argonv1.ListVolumesResponse, error) {
-	return respond(&argonv1.ListVolumesResponse{Volumes: []*argonv1.VolumeView{volume1}})
-}
-
-func (f *fakeAPI) GetVolume(_ context.Context, r *argonv1.GetVolumeRequest) (*argonv1.GetVolumeResponse, error) {
+func (f *fakeAPI) getVolume(r *argonv1.GetResourceRequest) (*argonv1.GetResourceResponse, error) {
 	if r.GetName() == "none" {
 		refused := connect.NewError(connect.CodeNotFound, errors.New("there is no such volume"))
 		detail, err := connect.NewErrorDetail(&argonv1.ErrorDetail{Reason: argonv1.ErrorReason_ERROR_REASON_NOT_FOUND, Kind: "volume", Name: "none"})
@@ -155,83 +153,42 @@ func (f *fakeAPI) GetVolume(_ context.Context, r *argonv1.GetVolumeRequest) (*ar
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := proto.CloneOf(volume1)
-	v.Volume.Scrub = &argonv1.Scrub{Requested: 5, Finished: 5, FinishedAt: created, Regions: 10, Repaired: 1}
+	v.Status.Scrub = &argonv1.Scrub{Requested: 5, Finished: 5, FinishedAt: created, Regions: 10, Repaired: 1}
 	if f.busy > 0 {
 		f.busy--
-		v.Volume.RollbackTo, v.Volume.Scrub.Finished, v.Volume.Base = 1, 4, &argonv1.Base{ImageId: "i", Flattening: true}
+		v.Status.RollbackTo, v.Status.Scrub.Finished, v.Status.Flattening = 1, 4, true
 	}
-	return respond(&argonv1.GetVolumeResponse{Volume: v})
+	return respond(&argonv1.GetResourceResponse{Resource: schema.Wrap(v)})
 }
 
-func (f *fakeAPI) RemoveVolume(_ context.Context, r *argonv1.RemoveVolumeRequest) (*argonv1.RemoveVolumeResponse, error) {
-	if r.GetName() == "db" {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("volume db: in use by machine web:\nstop it first"))
-	}
-	return respond(&argonv1.RemoveVolumeResponse{})
-}
-
-func (f *fakeAPI) ListMachines(_ context.Context, r *argonv1.ListMachinesRequest) (*argonv1.ListMachinesResponse, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.listed = r
-	return respond(&argonv1.ListMachinesResponse{Machines: []*argonv1.MachineView{fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)}})
-}
-
-func (f *fakeAPI) CreateMachine(_ context.Context, r *argonv1.CreateMachineRequest) (*argonv1.CreateMachineResponse, error) {
-	f.mu.Lock()
-	f.created = r
-	f.mu.Unlock()
-	return respond(&argonv1.CreateMachineResponse{
-		Machine:  fakeMachine(argonv1.MachineState_MACHINE_STATE_PENDING),
-		Warnings: []string{"only one server: one replica"},
-	})
-}
-
-func (f *fakeAPI) GetMachine(context.Context, *argonv1.GetMachineRequest) (*argonv1.GetMachineResponse, error) {
+func (f *fakeAPI) getMachine() (*argonv1.GetResourceResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.states) == 0 { // without configured states, report a stopped machine so that clients stop waiting
 		v := fakeMachine(argonv1.MachineState_MACHINE_STATE_STOPPED)
-		v.Machine.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
-		return respond(&argonv1.GetMachineResponse{Machine: v})
+		v.Status.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+		return respond(&argonv1.GetResourceResponse{Resource: schema.Wrap(v)})
 	}
 	state := f.states[0]
 	f.states = f.states[min(1, len(f.states)-1):]
-	return respond(&argonv1.GetMachineResponse{Machine: fakeMachine(state)})
+	return respond(&argonv1.GetResourceResponse{Resource: schema.Wrap(fakeMachine(state))})
 }
 
-// WatchMachine streams the successive responses of GetMachine.
-func (f *fakeAPI) WatchMachine(ctx context.Context, _ *argonv1.WatchMachineRequest, s *connect.ServerStream[argonv1.WatchMachineResponse]) error {
-	for last := argonv1.MachineState(-1); ; {
-		res, err := f.GetMachine(ctx, nil)
-		if err != nil {
-			return err
-		}
-		state := res.GetMachine().GetMachine().GetStatus().GetState()
-		if state == last {
-			<-ctx.Done()
-			return ctx.Err()
-		}
-		if err := s.Send(&argonv1.WatchMachineResponse{Machine: res.GetMachine()}); err != nil {
-			return err
-		}
-		last = state
-	}
-}
-
-// WatchVolume streams the volume until it is no longer busy.
-func (f *fakeAPI) WatchVolume(ctx context.Context, r *argonv1.WatchVolumeRequest, s *connect.ServerStream[argonv1.WatchVolumeResponse]) error {
+// WatchResources streams the successive responses of GetResource, until they stop changing and no volume is busy.
+func (f *fakeAPI) WatchResources(ctx context.Context, r *argonv1.WatchResourcesRequest, s *connect.ServerStream[argonv1.WatchResourcesResponse]) error {
+	var last *argonv1.Resource
 	for {
-		res, err := f.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: r.GetName()})
+		res, err := f.GetResource(ctx, &argonv1.GetResourceRequest{Kind: r.GetKind(), Name: r.GetName()})
 		if err != nil {
 			return err
 		}
-		if err := s.Send(&argonv1.WatchVolumeResponse{Volume: res.GetVolume()}); err != nil {
-			return err
-		}
-		if res.GetVolume().GetVolume().GetBase() == nil {
+		if proto.Equal(last, res.GetResource()) && !last.GetVolume().GetStatus().GetFlattening() {
 			<-ctx.Done()
 			return ctx.Err()
+		}
+		last = res.GetResource()
+		if err := s.Send(&argonv1.WatchResourcesResponse{Resources: []*argonv1.Resource{last}}); err != nil {
+			return err
 		}
 	}
 }
@@ -379,7 +336,7 @@ func TestServersErrorIsOneLine(t *testing.T) {
 	if r.code != 1 || r.err != "argon: volume db: in use by machine web: stop it first\n" || r.out != "volume a removed\nvolume c removed\n" {
 		t.Errorf("got %+v", r)
 	}
-	if r := runArgon(dir, "", "image", "rm", "a"); r.code != 1 || !strings.Contains(r.err, "runs an older version") {
+	if r := runArgon(dir, "", "volume", "trust", "a", "--yes"); r.code != 1 || !strings.Contains(r.err, "runs an older version") {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -429,7 +386,7 @@ func TestMachineCreateWaits(t *testing.T) {
 			if !strings.HasPrefix(r.err, "warning: only one server: one replica\n") {
 				t.Errorf("the server's warning is not shown: %q", r.err)
 			}
-			if q := f.created; q.GetSpec().GetMemoryBytes() != 1<<30 || q.GetDiskBytes() != 10<<30 || q.GetReplicas() != 0 || q.GetSpec().GetPorts()[0].GetGuestPort() != 80 {
+			if q := f.created; q.GetSpec().GetMemoryBytes() != 1<<30 || q.GetSpec().GetDiskBytes() != 10<<30 || q.GetSpec().GetReplicas() != 0 || q.GetSpec().GetPorts()[0].GetGuestPort() != 80 {
 				t.Errorf("unexpected request %v", q)
 			}
 		})

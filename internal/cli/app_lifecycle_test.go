@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/redact"
@@ -48,7 +49,7 @@ func TestBackupHooks(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
 	const update = "app update db --no-wait "
-	db := func() *argonv1.App { return catalog.Named(&a.state().Apps, "db") }
+	db := func() *catalogv1.App { return catalog.Named(&a.state().Apps, "db") }
 	a.expect("", "app run db --image app --no-wait --backup-before lock", 0, "")
 	a.expect("", update+"--backup-after unlock --backup-timeout 2m", 0, "")
 	a.expect("", "app show db", 0, "before: lock, after: unlock, timeout: 2m")
@@ -65,7 +66,7 @@ func TestBackupHooks(t *testing.T) {
 	a.expect("", update+"--backup-timeout 2m", 1, "requires a backup hook")
 	a.expect("{kind: app, name: b, spec: {backupHooks: {before: [x]}, template: {container: {bus: true}}}}", applyStdin, 1, "cannot have backup hooks")
 
-	a.must(a.parts.Store.Txn().Create(&argonv1.Machine{
+	a.must(a.parts.Store.Txn().Create(&catalogv1.Machine{
 		Meta: &argonv1.Meta{Name: "db-1"}, InstanceOf: &argonv1.InstanceOf{AppId: db().GetMeta().GetId(), Number: 1},
 		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Devices: []*argonv1.ContainerDevice{{HostPath: "/dev/fuse"}}}},
 	}).Commit(t.Context()))

@@ -3,6 +3,7 @@ package cli
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -49,7 +50,7 @@ func TestAppWithoutInstancesKeepsItsResources(t *testing.T) {
 	}
 
 	app := catalog.Named(&a.state().Apps, "mac")
-	a.must(a.parts.Store.Machines.Create(t.Context(), &argonv1.Machine{
+	a.must(a.parts.Store.Machines.Create(t.Context(), &catalogv1.Machine{
 		Meta: &argonv1.Meta{Name: "mac-1"}, Kind: record.KindContainer, Spec: app.GetSpec().GetTemplate(),
 		InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId(), App: "mac", Number: 1},
 	}))

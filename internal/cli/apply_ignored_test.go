@@ -15,9 +15,9 @@ func TestApplyWarnsAboutCreationOnlyFields(t *testing.T) {
 		{"{kind: volume, name: copy, image: debian}", ""},
 		{"{kind: volume, name: scratch, 'on': s1}", ""},
 		{"{kind: machine, name: target, image: app-disk, storage: {class: sample}}", "are not applied: image, storage\n"},
-		{"{kind: machine, name: target, image: debian, spec: {cloudInit: {userData: text}}}", "neither compared nor applied: spec.cloudInit\n"},
-		{"{kind: volume, name: data, image: debian}", "are not applied: image\n"},
-		{"{kind: volume, name: copy, trust: true}", "are not applied: trust\n"},
+		{"{kind: machine, name: target, image: debian, spec: {cloudInit: {userData: text}}}", "neither compared nor applied: cloudInit\n"},
+		{"{kind: volume, name: data, image: debian}", "neither compared nor applied: image\n"},
+		{"{kind: volume, name: copy, trust: true}", "neither compared nor applied: trust\n"},
 		{"{kind: volume, name: scratch, 'on': s2}", "are not applied: on\n"},
 	} {
 		r := runArgon(a.dir, tt.document, "apply", "-f", "-", "--dry-run")

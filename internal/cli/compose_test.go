@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -145,7 +146,7 @@ func TestComposeHandsOverPortsAndVolumes(t *testing.T) {
 	const mounts = "image: app, volumes: [data:/a, data:/b]"
 	a.expect(fmt.Sprintf(project, "web: {"+mounts+"}"), applyStdin, 0, "app v-web: create")
 	web := catalog.Named(&a.state().Apps, "v-web")
-	instance := &argonv1.Machine{
+	instance := &catalogv1.Machine{
 		Meta: a.state().NewMeta("v-web-1"), Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{AppId: web.GetMeta().GetId(), Number: 1},
 	}

@@ -66,8 +66,8 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	dir := serveHandlers(t, map[string]http.Handler{
 		argonv1connect.EventServiceListEventsProcedure: unary[argonv1.ListEventsRequest](
 			&argonv1.ListEventsResponse{Events: []*argonv1.Event{{Message: hostile + "\nforged row"}}}, nil),
-		argonv1connect.VolumeServiceGetVolumeProcedure: unary[argonv1.GetVolumeRequest](
-			&argonv1.GetVolumeResponse{}, connect.NewError(connect.CodeInternal, errors.New(hostile))),
+		argonv1connect.ResourceServiceGetResourceProcedure: unary[argonv1.GetResourceRequest](
+			&argonv1.GetResourceResponse{}, connect.NewError(connect.CodeInternal, errors.New(hostile))),
 		argonv1connect.ServerServiceReadLogProcedure:     streamOf[argonv1.ReadLogRequest](&argonv1.ReadLogResponse{Lines: []string{hostile}}),
 		argonv1connect.AppServiceReadAppLogProcedure:     streamOf[argonv1.ReadAppLogRequest](&argonv1.ReadAppLogResponse{Instance: 1, Line: []byte(hostile + "\x9b")}),
 		argonv1connect.MachineServiceScreenshotProcedure: streamOf[argonv1.ScreenshotRequest](&argonv1.ScreenshotResponse{Data: []byte(hostile)}),

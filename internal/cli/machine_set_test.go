@@ -1,17 +1,9 @@
 package cli
 
 import (
-	"context"
 	"strings"
 	"testing"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
-
-func (f *fakeAPI) SetMachine(_ context.Context, r *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
-	f.note("set %s: %v, %d MiB", r.GetName(), r.GetUpdateMask().GetPaths(), r.GetSpec().GetMemoryBytes()>>20)
-	return respond(&argonv1.SetMachineResponse{Machine: fakeMachine(argonv1.MachineState_MACHINE_STATE_RUNNING)})
-}
 
 // The flags of `argon machine set` mean the same as those of `argon machine create`. A setting
 // changes only if its flag is given.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -114,8 +115,8 @@ func TestResponsesHaveRemedies(t *testing.T) {
 	st := resourcetest.NewState("a", "b")
 	st.Servers.Get("a").Disks = []*argonv1.Disk{{Name: "d1", Problem: record.DiskNotFound}}
 	db := resourcetest.PutVolume(st, "db")
-	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}, Status: &argonv1.MachineStatus{}}
-	machine := func(reason string) *argonv1.MachineView {
+	m := &catalogv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}, Status: &catalogv1.MachineStatus{}}
+	machine := func(reason string) *argonv1.Machine {
 		m.Status.Reason = reason
 		return apiview.Machine(st, m)
 	}

@@ -82,7 +82,7 @@ func TestGetRoundTrip(t *testing.T) {
 func TestGetAndDiff(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	a.expect("", "get volume data -o yaml", 0, "---\nkind: volume\nname: data\nsizeBytes: 8MiB\n")
+	a.expect("", "get volume data -o yaml", 0, "---\nkind: volume\nname: data\nspec:\n  sizeBytes: 8MiB\n")
 	a.expect("", "get machine -o json", 0, `"name": "target"`)
 	a.expect("", "get machine nothing", 1, "nothing")
 	a.expect("", "get image debian -o yaml", 1, "unknown kind")
@@ -93,7 +93,7 @@ func TestGetAndDiff(t *testing.T) {
 		t.Errorf("the boot disk of a machine is listed:\n%s", got)
 	}
 	for range 2 { // a diff changes nothing
-		a.expect("{kind: volume, name: data, sizeBytes: 16MiB}", "diff -f -", 1, "volume data: change sizeBytes 8.0 MiB → 16 MiB\n")
+		a.expect("{kind: volume, name: data, sizeBytes: 16MiB}", "diff -f -", 1, "volume data: change spec.sizeBytes 8.0 MiB → 16 MiB\n")
 	}
 	a.expect("{kind: volume, name: data, sizeBytes: 8MiB}", "diff -f -", 0, "")
 	a.expect("{kind: volume, name: data, bogus: 1}", "diff -f -", 2, "bogus")

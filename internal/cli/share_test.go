@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 )
 
 // TestShareRefusals checks requests that the API must refuse.
@@ -36,22 +37,23 @@ func TestShareRefusals(t *testing.T) {
 		}
 	}
 
-	apps, shares := a.client.Apps, a.client.Shares
 	for want, request := range map[string]func(context.Context) error{
 		"in use by app web": func(ctx context.Context) error {
-			_, err := shares.RemoveShare(ctx, &argonv1.RemoveShareRequest{Name: "files", AcceptLoss: true})
+			_, err := a.client.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "share", Name: "files", AcceptLoss: true})
 			return err
 		},
 		`share "files" already exists`: func(ctx context.Context) error {
-			_, err := a.client.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{Name: "files", Image: "debian"})
+			_, err := a.client.Resources.CreateResource(ctx, client.CreateRequest(&argonv1.Machine{
+				Meta: &argonv1.Meta{Name: "files"}, Spec: &argonv1.MachineSpec{Image: "debian"},
+			}))
 			return err
 		},
 		"files is a share": func(ctx context.Context) error {
-			_, err := apps.RemoveApp(ctx, &argonv1.RemoveAppRequest{Name: "files", Force: true})
+			_, err := a.client.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "app", Name: "files", Force: true})
 			return err
 		},
 		"applies only to apps": func(ctx context.Context) error {
-			_, err := apps.SetApp(ctx, &argonv1.SetAppRequest{Name: "files", Spec: &argonv1.AppSpec{}})
+			_, err := client.Set[*argonv1.App](ctx, a.client, &client.Change{Name: "files", Fields: client.WholeSpec(), Spec: &argonv1.AppSpec{}})
 			return err
 		},
 	} {

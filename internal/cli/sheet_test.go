@@ -33,11 +33,11 @@ func TestTablesFitTheScreen(t *testing.T) {
 	server := &argonv1.ServerView{Alive: true, Server: &argonv1.Server{
 		Meta: meta, Roles: record.AllRoles(), Address: addresses[0], Zone: name, Capacity: &argonv1.Resources{Cpus: 128, MemoryBytes: 1027 << 29, DiskBytes: 1027 << 30},
 	}}
-	machine := &argonv1.MachineView{ServerName: name, Machine: &argonv1.Machine{
+	machine := &argonv1.Machine{
 		Meta: meta, Spec: &argonv1.MachineSpec{Cpus: 112, MemoryBytes: 1027 << 29, Ports: []*argonv1.PublishedPort{{ClusterPort: 18080, GuestPort: 18080}, {ClusterPort: 18081, GuestPort: 18081}}},
-		Status: &argonv1.MachineStatus{Reason: strings.Repeat("no server has room ", 9), Guest: &argonv1.GuestInfo{Addresses: addresses}},
-	}}
-	volume := &argonv1.VolumeView{Health: argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY, Volume: &argonv1.Volume{Meta: meta, SizeBytes: 1027 << 30}}
+		Status: &argonv1.MachineStatus{ServerName: name, Reason: strings.Repeat("no server has room ", 9), Guest: &argonv1.GuestInfo{Addresses: addresses}},
+	}
+	volume := &argonv1.Volume{Meta: meta, Status: &argonv1.VolumeStatus{Health: argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY, SizeBytes: 1027 << 30}}
 	event := &argonv1.Event{Time: timestamppb.Now(), Kind: "machine", SubjectName: name, Reason: "server-lost", Message: strings.Repeat(name+" ", 4)}
 	for what, write := range map[string]func(output.Sheet) error{
 		"status": func(s output.Sheet) error {
@@ -50,13 +50,13 @@ func TestTablesFitTheScreen(t *testing.T) {
 			return output.WriteFields(s, server, append(servercmd.Columns(sess), servercmd.Details...))
 		},
 		"machine ls": func(s output.Sheet) error {
-			return output.WriteTable(s, []*argonv1.MachineView{machine}, machinecmd.Columns(sess))
+			return output.WriteTable(s, []*argonv1.Machine{machine}, machinecmd.Columns(sess))
 		},
 		"machine show": func(s output.Sheet) error {
 			return output.WriteFields(s, machine, append(machinecmd.Columns(sess), machinecmd.Details...))
 		},
 		"volume ls": func(s output.Sheet) error {
-			return output.WriteTable(s, []*argonv1.VolumeView{volume}, volumecmd.Columns(sess))
+			return output.WriteTable(s, []*argonv1.Volume{volume}, volumecmd.Columns(sess))
 		},
 		"events": func(s output.Sheet) error { return output.WriteTable(s, []*argonv1.Event{event}, events.Columns) },
 	} {

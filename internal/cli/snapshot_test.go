@@ -50,12 +50,7 @@ func (f *fakeAPI) RemoveSnapshot(_ context.Context, r *argonv1.RemoveSnapshotReq
 
 func (f *fakeAPI) RollBack(_ context.Context, r *argonv1.RollBackRequest) (*argonv1.RollBackResponse, error) {
 	f.note("rollback %q %q %s", r.GetVolume(), r.GetMachine(), r.GetName())
-	return respond(&argonv1.RollBackResponse{Volumes: []*argonv1.VolumeView{volume1}})
-}
-
-func (f *fakeAPI) ResizeVolume(_ context.Context, r *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
-	f.note("resize %s %d", r.GetName(), r.GetSizeBytes())
-	return respond(&argonv1.ResizeVolumeResponse{Volume: volume1})
+	return respond(&argonv1.RollBackResponse{Volumes: []*argonv1.Volume{volume1}})
 }
 
 func (f *fakeAPI) FlattenVolume(context.Context, *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/services"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -62,10 +63,10 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 	confined := w.joinConfined(voter)
 	store := voter.member.Store()
 	for id, on := range map[string]*testServer{"own": confined, "foreign": voter} {
-		must(store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: id, Name: id}}))
-		must(store.Machines.Create(ctx, &argonv1.Machine{
+		must(store.Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: id, Name: id}}))
+		must(store.Machines.Create(ctx, &catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: id + "-1", Name: id + "-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
-			Assignment: &argonv1.Assignment{ServerId: on.member.ID()},
+			Assignment: &catalogv1.Assignment{ServerId: on.member.ID()},
 		}))
 	}
 	raw := confined.appEtcd() // The first use starts the app etcd.
@@ -135,7 +136,7 @@ func TestConfinedServerReachesOnlyItsApps(t *testing.T) {
 
 	stream, err := watch(ownKey, 0)
 	must(err)
-	must(errorOf(store.Machines.Update(ctx, "own-1", func(m *argonv1.Machine) error { m.Assignment.ServerId = voter.member.ID(); return nil })))
+	must(errorOf(store.Machines.Update(ctx, "own-1", func(m *catalogv1.Machine) error { m.Assignment.ServerId = voter.member.ID(); return nil })))
 	must(voter.view.Sync(ctx))
 	must(errorOf(voter.appClient("own").Put(ctx, "k", "2")))
 	if res, err := stream.Recv(); status.Code(err) != codes.PermissionDenied {
@@ -148,7 +149,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	ctx := t.Context()
 	voter := newTestCluster(t).first()
 	// Create the app's record, because the keys of an app without one would be garbage-collected.
-	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
+	if err := voter.member.Store().Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
 	c := voter.appClient("p")

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	client "github.com/argon-cluster/argon/client/cluster"
 	"github.com/argon-cluster/argon/internal/app/services"
@@ -30,7 +31,7 @@ func (w *testCluster) startAppServices() []*client.Client {
 	if err == nil {
 		// Create the app's catalog record, because the data of an app without a record is
 		// garbage-collected.
-		err = parts.Store.Apps.Create(w.t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
+		err = parts.Store.Apps.Create(w.t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}})
 	}
 	if err != nil {
 		w.t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 )
@@ -20,7 +21,7 @@ func TestVoterLimitsWatchCost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	voter := newTestCluster(t).first()
-	if err := voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
+	if err := voter.member.Store().Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
 		t.Fatal(err)
 	}
 	c := voter.appClient("p")

@@ -118,12 +118,12 @@ func TestCompromisedServer(t *testing.T) {
 	})
 
 	t.Run("reports are bound to the caller", func(t *testing.T) {
-		v := &argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}, Attachment: &argonv1.Attachment{ServerId: a.member.ID()}}
+		v := &catalogv1.Volume{Meta: &argonv1.Meta{Name: "v"}, Attachment: &argonv1.Attachment{ServerId: a.member.ID()}}
 		first := &argonv1.Event{Kind: "volume", Reason: "first", ServerId: a.member.ID()}
 		mustSucceed(t, errors.Join(voter.Volumes.Create(ctx, v), voter.Events.Append(ctx, first), store.PutUsage(ctx, &argonv1.Usage{ServerId: me})))
 		for name, err := range map[string]error{
 			"foreign usage":         store.PutUsage(ctx, &argonv1.Usage{ServerId: a.member.ID()}),
-			"foreign volume status": store.PutVolumeStatus(ctx, &argonv1.VolumeStatus{VolumeId: v.GetMeta().GetId()}),
+			"foreign volume status": store.PutVolumeStatus(ctx, &argonv1.PrimaryStatus{VolumeId: v.GetMeta().GetId()}),
 			"foreign server event":  store.Events.Append(ctx, &argonv1.Event{Kind: "server", SubjectId: a.member.ID()}),
 			"audit event":           store.Events.Append(ctx, &argonv1.Event{Kind: record.AuditKind}),
 			"deletion":              store.Volumes.Delete(ctx, v),
@@ -149,9 +149,9 @@ func TestCompromisedServer(t *testing.T) {
 
 	t.Run("other workloads stay private", func(t *testing.T) {
 		const private = "hunter2"
-		create := func(name, serverID string) *argonv1.Machine {
-			m := &argonv1.Machine{
-				Meta: &argonv1.Meta{Name: name}, Assignment: &argonv1.Assignment{ServerId: serverID}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		create := func(name, serverID string) *catalogv1.Machine {
+			m := &catalogv1.Machine{
+				Meta: &argonv1.Meta{Name: name}, Assignment: &catalogv1.Assignment{ServerId: serverID}, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 				Spec: &argonv1.MachineSpec{
 					CloudInit: &argonv1.CloudInit{UserData: []byte(private + name)}, Container: &argonv1.Container{Environment: []string{private}},
 				},
@@ -169,7 +169,7 @@ func TestCompromisedServer(t *testing.T) {
 		if m, err := store.Machines.Get(ctx, theirs.GetMeta().GetId()); err != nil || strings.Contains(m.String(), private) {
 			t.Errorf("another server's machine is %v, %v", m, err)
 		}
-		for _, m := range []*argonv1.Machine{mine, theirs} {
+		for _, m := range []*catalogv1.Machine{mine, theirs} {
 			if _, err := typed.CloudInit(ctx, m.GetMeta().GetId(), theirs.GetSpec().GetCloudInit().GetContentId()); status.Code(err) != codes.PermissionDenied {
 				t.Errorf("foreign user data by way of machine %s: got %v, want a refusal", m.GetMeta().GetName(), err)
 			}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/access"
@@ -116,7 +117,7 @@ func TestDemotedServerLosesAppsEtcd(t *testing.T) {
 	}
 	voter := w.first()
 	demoted := w.join()
-	must(voter.member.Store().Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
+	must(voter.member.Store().Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
 	const key = "data/p/keys/k"
 	app, raw := voter.appClient("p"), demoted.appEtcd()
 	watch, err := etcdserverpb.NewWatchClient(raw.ActiveConnection()).Watch(ctx)

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -27,8 +28,8 @@ func randomCloudInit(n int) *argonv1.CloudInit {
 }
 
 // createMachine creates a machine with n bytes of user data.
-func (s *testServer) createMachine(name string, n int) (*argonv1.Machine, error) {
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{CloudInit: randomCloudInit(n)}}
+func (s *testServer) createMachine(name string, n int) (*catalogv1.Machine, error) {
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{CloudInit: randomCloudInit(n)}}
 	return m, s.member.Store().Machines.Create(s.w.t.Context(), m)
 }
 
@@ -47,7 +48,7 @@ func TestCatalogQuota(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 1000 { // This writes more than etcd's own quota.
-		_, err = store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		_, err = store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			was := m.GetSpec().GetCloudInit().GetContentId()
 			m.Spec.CloudInit = randomCloudInit(60_000)
 			m.Spec.CloudInit.ContentId = was
@@ -58,9 +59,9 @@ func TestCatalogQuota(t *testing.T) {
 		}
 		pace()
 	}
-	var made []*argonv1.Machine
+	var made []*catalogv1.Machine
 	for err == nil {
-		var m *argonv1.Machine
+		var m *catalogv1.Machine
 		if m, err = s.createMachine(fmt.Sprint("m", len(made)), 60_000); err == nil {
 			made = append(made, m)
 		}
@@ -77,7 +78,7 @@ func TestCatalogQuota(t *testing.T) {
 	}
 	s.checkWritable()
 	for _, m := range made[:len(made)/2] {
-		if _, err := store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		if _, err := store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
 			return nil
 		}); err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
@@ -41,7 +42,7 @@ type mirroredVolume struct {
 func newMirroredVolume(t *testing.T, s *testServer, id string) *mirroredVolume {
 	t.Helper()
 	m := &mirroredVolume{t: t, server: s, id: id, replicas: map[uint32]*replica.Replica{}, resynced: make(chan struct{}, 1)}
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: layer.RegionSize}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: layer.RegionSize}
 	for _, n := range []uint32{staleReplica, currentReplica} {
 		store, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 		mustSucceed(t, err)
@@ -58,20 +59,20 @@ func newMirroredVolume(t *testing.T, s *testServer, id string) *mirroredVolume {
 	return m
 }
 
-func (m *mirroredVolume) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (m *mirroredVolume) UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	return m.server.member.Store().Volumes.Update(ctx, id, change)
 }
 
-func (m *mirroredVolume) GetVolume(ctx context.Context, id string) (*argonv1.Volume, error) {
+func (m *mirroredVolume) GetVolume(ctx context.Context, id string) (*catalogv1.Volume, error) {
 	return m.server.member.Store().Volumes.Get(ctx, id)
 }
 
-func (*mirroredVolume) Volume(string) *argonv1.Volume         { return nil }
+func (*mirroredVolume) Volume(string) *catalogv1.Volume       { return nil }
 func (*mirroredVolume) ServerAlive(string) bool               { return true }
 func (*mirroredVolume) VolumeChanged(string) <-chan struct{}  { return nil }
 func (*mirroredVolume) Timeout(d time.Duration) time.Duration { return d }
 
-func (m *mirroredVolume) Dial(_ context.Context, _ *argonv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
+func (m *mirroredVolume) Dial(_ context.Context, _ *catalogv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
 	if m.unreachable.Load() == r.GetId() {
 		return nil, wire.Info{}, errors.New("unreachable")
 	}
@@ -150,7 +151,7 @@ func (m *mirroredVolume) writeWithoutStaleReplica(data []byte) {
 func (m *mirroredVolume) promote(id uint32) {
 	m.t.Helper()
 	info := m.replicas[id].Info()
-	mustSucceed(m.t, errorOf(m.UpdateVolume(m.t.Context(), m.id, func(v *argonv1.Volume) error {
+	mustSucceed(m.t, errorOf(m.UpdateVolume(m.t.Context(), m.id, func(v *catalogv1.Volume) error {
 		return mirror.Promote(v, mirror.Member{ID: id, Incarnation: info.Incarnation}, info.SealedEpoch, time.Now())
 	})))
 }
@@ -237,7 +238,7 @@ func TestRecoveryEndsRestores(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t).first()
 	m, file := newMirroredVolume(t, s, "restoring"), filepath.Join(t.TempDir(), "backup")
-	mustSucceed(t, errorOf(m.UpdateVolume(t.Context(), m.id, func(v *argonv1.Volume) error {
+	mustSucceed(t, errorOf(m.UpdateVolume(t.Context(), m.id, func(v *catalogv1.Volume) error {
 		v.BackupJobId, v.Restore = "job", &argonv1.VolumeRestore{Blob: &argonv1.BackupBlob{SizeBytes: v.GetSizeBytes()}}
 		return nil
 	})))

@@ -41,7 +41,7 @@ func (s *testServer) recover(file string) string {
 // volume creates a volume record that must survive recovery.
 func (s *testServer) volume(name string) {
 	s.w.t.Helper()
-	if err := s.member.Store().Volumes.Create(s.w.t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: 1 << 20}); err != nil {
+	if err := s.member.Store().Volumes.Create(s.w.t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: 1 << 20}); err != nil {
 		s.w.t.Fatal(err)
 	}
 }
@@ -90,7 +90,7 @@ func TestRecoverReleasesUnfencedWorkloads(t *testing.T) {
 	a := newTestCluster(t).first()
 	store := a.member.Store()
 	other := &argonv1.Server{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "other"}, Address: "192.0.2.9", Unfenced: true}
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "db"}, Assignment: &argonv1.Assignment{ServerId: other.GetMeta().GetId(), Unfenced: true}}
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "db"}, Assignment: &catalogv1.Assignment{ServerId: other.GetMeta().GetId(), Unfenced: true}}
 	_, err := store.ChangeCluster(t.Context(), func(c *argonv1.Cluster) { c.HaPaused = c.GetCreated() })
 	if err := errors.Join(err, store.Txn().Create(other).Create(m).Commit(t.Context())); err != nil {
 		t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -31,13 +32,13 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 
 	w := newTestCluster(t)
 	s := w.first()
-	mustSucceed(t, s.member.Store().Volumes.Create(t.Context(), &argonv1.Volume{
+	mustSucceed(t, s.member.Store().Volumes.Create(t.Context(), &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: size,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: s.member.ID(), State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	}))
 	file := filepath.Join(t.TempDir(), "backup")
 	for restores := range 3 {
-		v, err := s.member.Store().Volumes.Update(t.Context(), "v", func(v *argonv1.Volume) error {
+		v, err := s.member.Store().Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
 			return errorOf(mirror.Take(v, volume.Primary{ServerID: s.member.ID()}, time.Now()))
 		})
 		mustSucceed(t, err)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
@@ -57,10 +58,10 @@ func TestVoterLimitsWatchesAndLeasesOfConfinedServer(t *testing.T) {
 	voter.create()
 	attacker := w.joinConfined(voter)
 	store := voter.member.Store()
-	mustSucceed(t, store.Apps.Create(ctx, &argonv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
-	mustSucceed(t, store.Machines.Create(ctx, &argonv1.Machine{
+	mustSucceed(t, store.Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}))
+	mustSucceed(t, store.Machines.Create(ctx, &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "p-1", Name: "p-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "p", App: "p"},
-		Assignment: &argonv1.Assignment{ServerId: attacker.member.ID()},
+		Assignment: &catalogv1.Assignment{ServerId: attacker.member.ID()},
 	}))
 	mustSucceed(t, voter.view.Sync(ctx))
 	app := voter.appClient("p")

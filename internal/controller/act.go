@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -142,7 +143,7 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 			txn.Create(rec)
 		}
 		for _, rec := range a.Put {
-			if m, ok := rec.(*argonv1.Machine); ok && a.replaced != nil && m.GetMeta().GetId() == a.replaced.GetMeta().GetId() {
+			if m, ok := rec.(*catalogv1.Machine); ok && a.replaced != nil && m.GetMeta().GetId() == a.replaced.GetMeta().GetId() {
 				txn.PutMachine(m, a.replaced)
 			} else {
 				txn.Put(rec)

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -17,7 +18,7 @@ func TestRounds(t *testing.T) {
 	change := func(ids ...string) Action {
 		a := Action{Why: fmt.Sprint(ids)}
 		for _, id := range ids {
-			a.Put = append(a.Put, &argonv1.Machine{Meta: &argonv1.Meta{Id: id}})
+			a.Put = append(a.Put, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id}})
 		}
 		return a
 	}
@@ -44,12 +45,12 @@ func TestConflictDoesNotBlockBatch(t *testing.T) {
 	}
 	var actions []Action
 	for i := range 5 {
-		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(i), Name: fmt.Sprint(i)}}
+		m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(i), Name: fmt.Sprint(i)}}
 		if err := store.Machines.Create(ctx, m); err != nil {
 			t.Fatal(err)
 		}
 		next := proto.CloneOf(m)
-		next.Assignment = &argonv1.Assignment{ServerId: "s"}
+		next.Assignment = &catalogv1.Assignment{ServerId: "s"}
 		if i == 2 {
 			if err := store.Machines.Put(ctx, m); err != nil {
 				t.Fatal(err)
@@ -58,7 +59,7 @@ func TestConflictDoesNotBlockBatch(t *testing.T) {
 		actions = append(actions, Action{Why: fmt.Sprint(i), Put: []proto.Message{next}})
 	}
 	// etcd rejects a transaction that writes a key twice.
-	twice := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}}
+	twice := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}}
 	actions = append([]Action{{Why: "invalid", Create: []proto.Message{twice, proto.CloneOf(twice)}}}, actions...)
 	done, left, err := Options{Store: store, Log: slog.New(slog.DiscardHandler)}.change(ctx, actions)
 	if err != nil || len(done) != 4 || len(left) != 2 || left[1].Why != "2" {

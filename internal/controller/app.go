@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -25,9 +26,9 @@ import (
 // machines (see machine.go).
 
 // app plans the next step for an app's instances.
-func (p *Planner) app(app *argonv1.App) {
+func (p *Planner) app(app *catalogv1.App) {
 	defer p.beginBatch(app)()
-	instances := map[uint32]*argonv1.Machine{}
+	instances := map[uint32]*catalogv1.Machine{}
 	for m := range p.st.InstancesOf(app.GetMeta().GetId()) {
 		instances[m.GetInstanceOf().GetNumber()] = m
 	}
@@ -62,7 +63,7 @@ func (p *Planner) app(app *argonv1.App) {
 // prepareInstances plans the steps that wait for no dependency. It grows the volumes of the desired instances,
 // and removes the other instances if they are stopped, because a project's limits count only the desired ones.
 // It updates the records in the map.
-func (p *Planner) prepareInstances(app *argonv1.App, instances map[uint32]*argonv1.Machine) {
+func (p *Planner) prepareInstances(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) {
 	surplus := maps.Clone(instances)
 	for _, place := range appplan.Slots(p.st, app) {
 		if m := instances[place.Number]; m != nil {
@@ -80,7 +81,7 @@ func (p *Planner) prepareInstances(app *argonv1.App, instances map[uint32]*argon
 
 // removeOtherKind removes the instances that remain after an update has turned a job into a service or a
 // service into a job. It reports whether there are any.
-func (p *Planner) removeOtherKind(app *argonv1.App, instances map[uint32]*argonv1.Machine) (found bool) {
+func (p *Planner) removeOtherKind(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) (found bool) {
 	for _, m := range instances {
 		if isTask := m.GetInstanceOf().GetRun() > 0; isTask != (app.GetSpec().GetJob() != nil) {
 			p.removeInstance(m)
@@ -91,8 +92,8 @@ func (p *Planner) removeOtherKind(app *argonv1.App, instances map[uint32]*argonv
 }
 
 // service plans the next step for an app whose instances run continuously.
-func (p *Planner) service(app *argonv1.App, instances map[uint32]*argonv1.Machine) {
-	problem, current := "", []*argonv1.Machine(nil)
+func (p *Planner) service(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) {
+	problem, current := "", []*catalogv1.Machine(nil)
 	denied := tenancy.CheckRequiredGrants(p.st, app)
 	running := app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 	for _, place := range appplan.Slots(p.st, app) {
@@ -116,7 +117,7 @@ func (p *Planner) service(app *argonv1.App, instances map[uint32]*argonv1.Machin
 	}
 	if what := appplan.UpdateWaitsFor(p.st, app); what != "" {
 		if appplan.StartsFirst(app.GetSpec()) &&
-			slices.ContainsFunc(current, func(m *argonv1.Machine) bool { return !appplan.Serving(m) }) {
+			slices.ContainsFunc(current, func(m *catalogv1.Machine) bool { return !appplan.Serving(m) }) {
 			delete(instances, appplan.SurgeNumber(app.GetSpec())) // The surge instance is substituting for a regular one.
 		}
 		p.removeSurplus(instances)
@@ -136,7 +137,7 @@ func (p *Planner) service(app *argonv1.App, instances map[uint32]*argonv1.Machin
 }
 
 // removeSurplus removes instances once their connections have drained.
-func (p *Planner) removeSurplus(instances map[uint32]*argonv1.Machine) {
+func (p *Planner) removeSurplus(instances map[uint32]*catalogv1.Machine) {
 	for _, number := range slices.Sorted(maps.Keys(instances)) {
 		if m := instances[number]; p.drainConnections(m) {
 			p.removeInstance(m)
@@ -146,8 +147,8 @@ func (p *Planner) removeSurplus(instances map[uint32]*argonv1.Machine) {
 
 // waitsForDependencies reports whether an app must not start yet, and records the reason. An app has
 // started once one of its instances is meant to run. A failover does not change that.
-func (p *Planner) waitsForDependencies(app *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
-	started := func(m *argonv1.Machine) bool {
+func (p *Planner) waitsForDependencies(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) bool {
+	started := func(m *catalogv1.Machine) bool {
 		return record.ToRun(m) || app.GetRun() > 0 && m.GetInstanceOf().GetRun() == app.GetRun()
 	}
 	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || slices.ContainsFunc(values(instances), started) {
@@ -162,9 +163,9 @@ func (p *Planner) waitsForDependencies(app *argonv1.App, instances map[uint32]*a
 
 // yieldsVolumes stops an app while a job that it awaits needs one of its volumes, and reports whether
 // that is the case. The app then waits for the job as it does before any start.
-func (p *Planner) yieldsVolumes(app *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
+func (p *Planner) yieldsVolumes(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) bool {
 	jobs := appplan.VolumeSharingJobs(p.st, app)
-	if !slices.ContainsFunc(jobs, func(job *argonv1.App) bool {
+	if !slices.ContainsFunc(jobs, func(job *catalogv1.App) bool {
 		return job.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && job.GetRun() > 0 && job.GetRunEnded() == nil
 	}) {
 		return false
@@ -179,7 +180,7 @@ func (p *Planner) yieldsVolumes(app *argonv1.App, instances map[uint32]*argonv1.
 	return true
 }
 
-func (p *Planner) recordWait(app *argonv1.App, what string) {
+func (p *Planner) recordWait(app *catalogv1.App, what string) {
 	what = fieldlimit.Truncate(what)
 	if what != app.GetWaitingFor() {
 		next := proto.CloneOf(app)
@@ -190,7 +191,7 @@ func (p *Planner) recordWait(app *argonv1.App, what string) {
 
 // createInstance plans the creation of an instance record and its missing volumes. On failure it
 // returns the reason, and a later plan retries.
-func (p *Planner) createInstance(app *argonv1.App, place appplan.Slot) (problem string) {
+func (p *Planner) createInstance(app *catalogv1.App, place appplan.Slot) (problem string) {
 	name := appplan.Name(app, place.Number)
 	if other := catalog.NamedIn(&p.st.Machines, app.GetMeta().GetProject(), name); other != nil {
 		p.wait()
@@ -200,14 +201,14 @@ func (p *Planner) createInstance(app *argonv1.App, place appplan.Slot) (problem 
 		p.wait()
 		return fmt.Sprintf("create instance %d: %v", place.Number, err)
 	}
-	m := &argonv1.Machine{
+	m := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name, Project: app.GetMeta().GetProject()}, Kind: record.KindContainer,
 		InstanceOf: &argonv1.InstanceOf{
 			AppId: app.GetMeta().GetId(), App: app.GetMeta().GetName(), Number: place.Number, ServerId: place.ServerID,
 		},
-		Run:        &argonv1.MachineRun{Desired: app.GetDesired()},
-		Assignment: &argonv1.Assignment{},
-		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.now)},
+		Run:        &catalogv1.MachineRun{Desired: app.GetDesired()},
+		Assignment: &catalogv1.Assignment{},
+		Status:     &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(p.now)},
 	}
 	if app.GetSpec().GetJob() != nil {
 		m.InstanceOf.Run, m.InstanceOf.Attempts = app.GetRun(), 1
@@ -233,7 +234,7 @@ func (p *Planner) createInstance(app *argonv1.App, place appplan.Slot) (problem 
 
 // volumeFor builds the record of a volume for an app instance. An instance must run where its local
 // volumes are, so the local volumes of different instances are spread across servers.
-func (p *Planner) volumeFor(app *argonv1.App, want *argonv1.AppVolume, place appplan.Slot) (*argonv1.Volume, error) {
+func (p *Planner) volumeFor(app *catalogv1.App, want *argonv1.AppVolume, place appplan.Slot) (*catalogv1.Volume, error) {
 	v := appplan.NewVolume(p.st, want, place.Number)
 	v.Meta.Id, v.Meta.Project, v.Meta.Created = catalog.NewID(), app.GetMeta().GetProject(), timestamppb.New(p.now)
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
@@ -270,7 +271,7 @@ func (p *Planner) volumeFor(app *argonv1.App, want *argonv1.AppVolume, place app
 
 // excludedServers returns the servers that should not hold an instance's local volume: servers
 // where the instance cannot run and servers used by other instances of the app.
-func (p *Planner) excludedServers(app *argonv1.App, place appplan.Slot) (ids []string) {
+func (p *Planner) excludedServers(app *catalogv1.App, place appplan.Slot) (ids []string) {
 	has := map[string]bool{}
 	for m := range p.st.InstancesOf(app.GetMeta().GetId()) {
 		for _, id := range m.GetSpec().GetVolumeIds() {
@@ -290,7 +291,7 @@ func (p *Planner) excludedServers(app *argonv1.App, place appplan.Slot) (ids []s
 
 // syncInstance propagates the app's desired state, labels and next image to an instance, and ends
 // a withdrawal that is no longer needed. It returns the resulting record.
-func (p *Planner) syncInstance(app *argonv1.App, m *argonv1.Machine) *argonv1.Machine {
+func (p *Planner) syncInstance(app *catalogv1.App, m *catalogv1.Machine) *catalogv1.Machine {
 	next, why := proto.CloneOf(m), ""
 	if next.Meta.Labels = app.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
 		why = "has new labels"
@@ -313,7 +314,7 @@ func (p *Planner) syncInstance(app *argonv1.App, m *argonv1.Machine) *argonv1.Ma
 	return next
 }
 
-func (p *Planner) removeInstance(m *argonv1.Machine) {
+func (p *Planner) removeInstance(m *catalogv1.Machine) {
 	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 		return
 	}
@@ -323,7 +324,7 @@ func (p *Planner) removeInstance(m *argonv1.Machine) {
 }
 
 // removeApp deletes an app's record. Its volumes remain, except for one with NFS recovery records only.
-func (p *Planner) removeApp(app *argonv1.App) {
+func (p *Planner) removeApp(app *catalogv1.App) {
 	var put []proto.Message
 	v := catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), sharerecord.RecoveryVolumeName(app.GetMeta().GetName()))
 	if v != nil && app.GetSubvolume() != nil {
@@ -340,8 +341,8 @@ func (p *Planner) removeApp(app *argonv1.App) {
 // update performs a rolling update of the instances to the app's current revision, keeping enough
 // of them available. While surgePending is set, it replaces only unhealthy instances. It returns the
 // reason if the update cannot proceed.
-func (p *Planner) update(app *argonv1.App, instances []*argonv1.Machine, surgePending bool) (problem string) {
-	stale := slices.DeleteFunc(slices.Clone(instances), func(m *argonv1.Machine) bool {
+func (p *Planner) update(app *catalogv1.App, instances []*catalogv1.Machine, surgePending bool) (problem string) {
+	stale := slices.DeleteFunc(slices.Clone(instances), func(m *catalogv1.Machine) bool {
 		return m.GetInstanceOf().GetRevision() == app.GetRevision()
 	})
 	if len(stale) == 0 {
@@ -370,7 +371,7 @@ func (p *Planner) update(app *argonv1.App, instances []*argonv1.Machine, surgePe
 }
 
 // disruptionBudget returns how many more of an app's instances may be stopped now.
-func (p *Planner) disruptionBudget(app *argonv1.App, instances []*argonv1.Machine) int {
+func (p *Planner) disruptionBudget(app *catalogv1.App, instances []*catalogv1.Machine) int {
 	n := appplan.MaxUnavailable(app, len(instances))
 	for _, m := range instances {
 		if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !p.onLostServer(m) && !p.isSettled(app, m) {
@@ -381,7 +382,7 @@ func (p *Planner) disruptionBudget(app *argonv1.App, instances []*argonv1.Machin
 }
 
 // replaceInstance updates an instance to the app's current revision.
-func (p *Planner) replaceInstance(app *argonv1.App, m *argonv1.Machine) (problem string) {
+func (p *Planner) replaceInstance(app *catalogv1.App, m *catalogv1.Machine) (problem string) {
 	if hold := workload.HoldOf(p.st, m); hold.MayRun() && !p.onLostServer(m) { // a new spec could lift the hold
 		p.wait()
 		return fmt.Sprintf("instance %d cannot be replaced: %s", m.GetInstanceOf().GetNumber(), hold.Explain(p.st, m))
@@ -426,14 +427,14 @@ func (p *Planner) replaceInstance(app *argonv1.App, m *argonv1.Machine) (problem
 
 // misplaced reports whether an instance is on a server that is outside the app's zone or lacks the
 // labels or the architecture that the app requires.
-func (p *Planner) misplaced(app *argonv1.App, m *argonv1.Machine) bool {
+func (p *Planner) misplaced(app *catalogv1.App, m *catalogv1.Machine) bool {
 	server := p.st.Servers.Get(m.GetAssignment().GetServerId())
 	return server != nil && !appplan.MatchesServer(p.st, app, server)
 }
 
 // onLostServer reports whether an instance is bound to a server that has failed, so that the
 // controller cannot act on the instance.
-func (p *Planner) onLostServer(m *argonv1.Machine) bool {
+func (p *Planner) onLostServer(m *catalogv1.Machine) bool {
 	on := m.GetInstanceOf().GetServerId()
 	return on != "" && p.appearsLost(on)
 }
@@ -441,7 +442,7 @@ func (p *Planner) onLostServer(m *argonv1.Machine) bool {
 // isSettled reports whether an instance has been healthy for apps.MinHealthyTime. The new instances of an
 // update are timed with the leader's clock. The leader does not observe all other instances, so a wrong
 // clock on their servers can skip or double the wait.
-func (p *Planner) isSettled(app *argonv1.App, m *argonv1.Machine) bool {
+func (p *Planner) isSettled(app *catalogv1.App, m *catalogv1.Machine) bool {
 	if !record.Healthy(m) {
 		return false
 	}
@@ -453,7 +454,7 @@ func (p *Planner) isSettled(app *argonv1.App, m *argonv1.Machine) bool {
 
 // updateAppStatus updates an app's status when its reported problem changes or its rolling update
 // completes.
-func (p *Planner) updateAppStatus(app *argonv1.App, instances []*argonv1.Machine, problem string) {
+func (p *Planner) updateAppStatus(app *catalogv1.App, instances []*catalogv1.Machine, problem string) {
 	problem = fieldlimit.Truncate(problem)
 	next := proto.CloneOf(app)
 	next.Problem, next.UpdatePaused, next.WaitingFor = problem, false, ""

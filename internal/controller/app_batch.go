@@ -1,6 +1,6 @@
 package controller
 
-import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+import catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 
 // This file spreads the work on a large app over several passes, so that the app cannot delay failovers.
 
@@ -26,7 +26,7 @@ type batch struct {
 }
 
 // beginBatch starts the pass for an app, and returns the function that ends it.
-func (p *Planner) beginBatch(app *argonv1.App) (end func()) {
+func (p *Planner) beginBatch(app *catalogv1.App) (end func()) {
 	id := app.GetMeta().GetId()
 	p.batch = batch{problems: p.instanceProblems[id]}
 	delete(p.instanceProblems, id)

@@ -15,7 +15,7 @@ import (
 
 // rulesAwaiting returns updated copies of the firewall rules that name a new instance as pending. They
 // must be committed with the instance, so that the instance never runs without them.
-func rulesAwaiting(st *catalog.State, m *argonv1.Machine) []proto.Message {
+func rulesAwaiting(st *catalog.State, m *catalogv1.Machine) []proto.Message {
 	pending := []string{pendingID(m)}
 	if of := m.GetInstanceOf(); of.GetNumber() == 1 { // Earlier versions omitted a singleton's number.
 		pending = append(pending, record.PendingInstance(of.GetAppId(), of.GetApp()))
@@ -25,7 +25,7 @@ func rulesAwaiting(st *catalog.State, m *argonv1.Machine) []proto.Message {
 
 // rulesOutliving returns updated copies of the firewall rules that name an instance which is being deleted,
 // so that the rules apply to the app's next instance of that number. It returns nil for a virtual machine.
-func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
+func rulesOutliving(st *catalog.State, m *catalogv1.Machine) []proto.Message {
 	if m.GetInstanceOf() == nil {
 		return nil
 	}
@@ -34,7 +34,7 @@ func rulesOutliving(st *catalog.State, m *argonv1.Machine) []proto.Message {
 
 // checkRulesCoverSurge returns an error if a firewall rule selects one of an app's instances by name or by
 // address. A surge instance would stand in for that instance without the rule.
-func checkRulesCoverSurge(st *catalog.State, app *argonv1.App) error {
+func checkRulesCoverSurge(st *catalog.State, app *catalogv1.App) error {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		names := func(p *argonv1.FirewallPeer) bool { return p.GetMachineId() == m.GetMeta().GetId() }
 		for _, id := range record.NetworksOf(m.GetSpec()) {
@@ -51,14 +51,14 @@ func checkRulesCoverSurge(st *catalog.State, app *argonv1.App) error {
 	return nil
 }
 
-func pendingID(m *argonv1.Machine) string {
+func pendingID(m *catalogv1.Machine) string {
 	of := m.GetInstanceOf()
 	return appplan.PendingID(of.GetAppId(), of.GetApp(), of.GetNumber())
 }
 
 // candidateRules returns the rules that can name an instance: the rules in its networks, and all rules of its
 // project, because the instance may return to a network that it has left.
-func candidateRules(st *catalog.State, m *argonv1.Machine) []*catalogv1.FirewallRule {
+func candidateRules(st *catalog.State, m *catalogv1.Machine) []*catalogv1.FirewallRule {
 	st = st.InProjectOf(m)
 	rules := slices.Collect(st.Firewall.InProject())
 	for _, id := range record.NetworksOf(m.GetSpec()) {
@@ -72,7 +72,7 @@ func candidateRules(st *catalog.State, m *argonv1.Machine) []*catalogv1.Firewall
 }
 
 // replacePeer returns copies of the rules that name instance m by one of oldIDs, with newID in its place.
-func replacePeer(st *catalog.State, m *argonv1.Machine, oldIDs []string, newID string) (updated []proto.Message) {
+func replacePeer(st *catalog.State, m *catalogv1.Machine, oldIDs []string, newID string) (updated []proto.Message) {
 	isOld := func(p *argonv1.FirewallPeer) bool { return slices.Contains(oldIDs, p.GetMachineId()) }
 	for _, r := range candidateRules(st, m) {
 		if !slices.ContainsFunc(record.Peers(r.GetSpec()), isOld) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -23,7 +24,7 @@ func stoppedApp(t *testing.T, fields string) *appCluster {
 
 func TestLargeAppIsCreatedInBatches(t *testing.T) {
 	r := stoppedApp(t, "")
-	r.set(func(app *argonv1.App) { app.Spec.Instances = maxInstanceUpdates + 1 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = maxInstanceUpdates + 1 })
 	for _, want := range []int{maxInstanceUpdates, maxInstanceUpdates + 1} {
 		if r.advance(time.Millisecond); r.Machines.Len() != want {
 			t.Fatalf("%d instances, want %d", r.Machines.Len(), want)
@@ -35,7 +36,7 @@ func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
 	r := stoppedApp(t, "")
 	spec := specWith(t, `volumes {name: "v-{instance}" path: "/v" storage {store: "absent"}}`)
 	const last = 3*maxFailedAttempts + 1
-	r.set(func(app *argonv1.App) { app.Spec, spec.Instances = spec, last })
+	r.set(func(app *catalogv1.App) { app.Spec, spec.Instances = spec, last })
 	r.volume(fmt.Sprint("v-", last), 1, "a:in")
 	r.eventReasons = nil
 	r.advance(time.Millisecond)
@@ -49,7 +50,9 @@ func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
 
 func TestSurplusInstancesGainNothing(t *testing.T) {
 	r := stoppedApp(t, `instances: 1 volumes {name: "v" path: "/v" size_bytes: 16777216} depends_on {app: "absent"}`)
-	r.set(func(app *argonv1.App) { app.Desired, app.Spec.Instances, app.Spec.Volumes[0].SizeBytes = run, 0, 1<<30 })
+	r.set(func(app *catalogv1.App) {
+		app.Desired, app.Spec.Instances, app.Spec.Volumes[0].SizeBytes = run, 0, 1<<30
+	})
 	r.settle()
 	if v := catalog.Named(&r.Volumes, "v"); v.GetDesiredSizeBytes() > v.GetSizeBytes() {
 		t.Errorf("the volume of a surplus instance grows: %v", v)
@@ -61,7 +64,7 @@ func TestOutdatedInstanceDoesNotStart(t *testing.T) {
 	for _, former := range []string{`container {capabilities: "SYS_PTRACE"}`, "cpus: 2"} {
 		r := stoppedApp(t, "instances: 1 template {"+former+"}")
 		r.update(specWith(t, `instances: 1 volumes {name: "v" path: "/v" storage {store: "absent"}}`), "blocked")
-		r.set(func(app *argonv1.App) { app.Desired = run })
+		r.set(func(app *catalogv1.App) { app.Desired = run })
 		if r.settle(); record.ToRun(catalog.Named(&r.Machines, "web-1")) {
 			t.Errorf("the instance has started with its former %s", former)
 		}

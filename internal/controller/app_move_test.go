@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -30,7 +31,7 @@ func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
 			r.settle()
 			r.expect("web-1@a", "web-2@b", "web-3@c")
 			epoch := catalog.Named(&r.Machines, "web-1").GetAssignment().GetEpoch()
-			r.set(func(app *argonv1.App) {
+			r.set(func(app *catalogv1.App) {
 				app.History = []*argonv1.AppRevision{{Revision: 1, Spec: proto.CloneOf(app.GetSpec())}}
 				app.Spec.ServerLabels, app.Spec.Zone, app.Revision, app.Updating = tt.labels, tt.zone, 2, true
 			})

@@ -158,7 +158,7 @@ func TestUpdateOfAnyShapeFails(t *testing.T) {
 
 func TestUpdateFailsIfInstanceCannotBePlaced(t *testing.T) {
 	r := newAppCluster(t, updated(webApp(), "new"), "a")
-	r.set(func(app *argonv1.App) { app.Spec.Template.MemoryBytes = 12 * gib })
+	r.set(func(app *catalogv1.App) { app.Spec.Template.MemoryBytes = 12 * gib })
 	r.advance(150 * time.Second)
 	r.expectRunning("new", 0)
 	r.expect("web-1@a", "web-2@a", "web-3@a")
@@ -166,7 +166,7 @@ func TestUpdateFailsIfInstanceCannotBePlaced(t *testing.T) {
 
 func TestRollbackRestoresOnlyLastHealthyRevision(t *testing.T) {
 	r := newAppCluster(t, updated(webApp(), "good"), "a")
-	r.set(func(app *argonv1.App) { app.Spec.UpdateOrder = stopFirst })
+	r.set(func(app *catalogv1.App) { app.Spec.UpdateOrder = stopFirst })
 	r.settle()
 	r.Apps.Put("g", updated(updated(r.Apps.Get("g"), "superseded"), "bad"))
 	r.bad = "bad"
@@ -182,7 +182,7 @@ func TestRollbackRestoresOnlyLastHealthyRevision(t *testing.T) {
 func TestFailedRestartPausesUntilHealthy(t *testing.T) {
 	r := newAppCluster(t, updated(webApp(), "serve"), "a")
 	r.settle()
-	r.set(func(app *argonv1.App) { app.Revision, app.Restart, app.Updating = 3, 3, true })
+	r.set(func(app *catalogv1.App) { app.Revision, app.Restart, app.Updating = 3, 3, true })
 	for _, step := range []struct {
 		bad      string
 		duration time.Duration
@@ -266,7 +266,7 @@ func TestNoRollbackToFirstRevisionThatNeverRan(t *testing.T) {
 		r := newAppCluster(t, app, "a")
 		r.bad, r.crashing = "bad", "crashing"
 		r.settle()
-		r.set(func(app *argonv1.App) {
+		r.set(func(app *catalogv1.App) {
 			apps.NewRevision(r.State, app, proto.CloneOf(app.GetSpec()), nil)
 			app.Spec.Template.Container.Command = []string{"bad", "again"}
 		})
@@ -294,8 +294,8 @@ func TestCrashLoopPausesUpdate(t *testing.T) {
 	r.settle()
 	r.update(specWith(t, spec+"template {priority: PRIORITY_LOW}"), "new")
 	r.settle()
-	app := apps.AppView(r.State, r.Apps.Get("g")).GetApp()
-	if app.GetUpdating() || !strings.Contains(app.GetProblem(), "crash loop") {
+	app := apps.View(r.State, r.Apps.Get("g"))
+	if app.GetStatus().GetUpdating() || !strings.Contains(app.GetStatus().GetProblem(), "crash loop") {
 		t.Errorf("want a complete update and a crash loop, got %v", app)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -19,7 +20,7 @@ import (
 // surgeState describes the additional instance of a start-first update.
 type surgeState struct {
 	// instance is the surge instance, if it exists and must be kept.
-	instance *argonv1.Machine
+	instance *catalogv1.Machine
 	// pending is set while the update must wait for the surge instance.
 	pending bool
 	// problem is the reason why the surge instance cannot be created.
@@ -28,13 +29,13 @@ type surgeState struct {
 
 // surge plans the surge instance m, which is nil if it does not exist. The caller must remove m
 // unless the result contains it.
-func (p *Planner) surge(app *argonv1.App, regular []*argonv1.Machine, m *argonv1.Machine) surgeState {
+func (p *Planner) surge(app *catalogv1.App, regular []*catalogv1.Machine, m *catalogv1.Machine) surgeState {
 	if !app.GetUpdating() || app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || !appplan.StartsFirst(app.GetSpec()) {
 		return surgeState{}
 	}
-	needed := slices.ContainsFunc(regular, func(m *argonv1.Machine) bool { return record.Healthy(m) && p.needsRestart(app, m) })
+	needed := slices.ContainsFunc(regular, func(m *catalogv1.Machine) bool { return record.Healthy(m) && p.needsRestart(app, m) })
 	if m != nil && !needed { // The trial of the new revision continues while a regular instance fails over.
-		needed = slices.ContainsFunc(regular, func(m *argonv1.Machine) bool { return isRecovering(m) && p.needsRestart(app, m) })
+		needed = slices.ContainsFunc(regular, func(m *catalogv1.Machine) bool { return isRecovering(m) && p.needsRestart(app, m) })
 	}
 	required := app.GetSpec().GetUpdateOrder() == argonv1.UpdateOrder_UPDATE_ORDER_START_FIRST
 	switch {
@@ -54,7 +55,7 @@ func (p *Planner) surge(app *argonv1.App, regular []*argonv1.Machine, m *argonv1
 
 // createSurge plans the creation of the surge instance. If that is impossible, the update waits if
 // the instance is required, and otherwise continues in stop-first order.
-func (p *Planner) createSurge(app *argonv1.App, required bool) surgeState {
+func (p *Planner) createSurge(app *catalogv1.App, required bool) surgeState {
 	var problem string
 	if err := p.checkSurge(app); err != nil {
 		problem = err.Error()
@@ -70,7 +71,7 @@ func (p *Planner) createSurge(app *argonv1.App, required bool) surgeState {
 
 // checkSurge returns an error if one more instance would escape a firewall rule, would exceed the project's
 // quota, or could run only by preempting another workload.
-func (p *Planner) checkSurge(app *argonv1.App) error {
+func (p *Planner) checkSurge(app *catalogv1.App) error {
 	if err := checkRulesCoverSurge(p.st, app); err != nil {
 		return err
 	}
@@ -81,7 +82,7 @@ func (p *Planner) checkSurge(app *argonv1.App) error {
 			return err
 		}
 	}
-	_, err := workload.Place(p.ledger, &argonv1.Machine{
+	_, err := workload.Place(p.ledger, &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "surge", Project: project}, Kind: record.KindContainer,
 		Spec: template, InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId()},
 	})
@@ -89,7 +90,7 @@ func (p *Planner) checkSurge(app *argonv1.App) error {
 }
 
 // isOnTrial reports whether an app has started instances of an unverified revision, and none of them is healthy.
-func (p *Planner) isOnTrial(app *argonv1.App) (started bool) {
+func (p *Planner) isOnTrial(app *catalogv1.App) (started bool) {
 	for m := range p.st.InstancesOf(app.GetMeta().GetId()) {
 		if m.GetInstanceOf().GetRevision() != app.GetRevision() || !record.ToRun(m) {
 			continue
@@ -103,17 +104,17 @@ func (p *Planner) isOnTrial(app *argonv1.App) (started bool) {
 }
 
 // isRecovering reports whether an instance is not healthy yet but has not failed either, as during a failover.
-func isRecovering(m *argonv1.Machine) bool {
+func isRecovering(m *catalogv1.Machine) bool {
 	return record.ToRun(m) && !record.Healthy(m) && !appplan.HasFailed(m)
 }
 
 // awaitsServer reports whether an instance has to be placed before it can run.
-func awaitsServer(m *argonv1.Machine) bool {
+func awaitsServer(m *catalogv1.Machine) bool {
 	return m.GetAssignment().GetServerId() == "" || record.Leaving(m.GetAssignment()) || m.GetStatus().GetBeforeLoss() != nil
 }
 
 // lacksCapacity reports whether an instance has to be placed and fits on no server.
-func (p *Planner) lacksCapacity(m *argonv1.Machine) bool {
+func (p *Planner) lacksCapacity(m *catalogv1.Machine) bool {
 	if !awaitsServer(m) {
 		return false
 	}
@@ -123,7 +124,7 @@ func (p *Planner) lacksCapacity(m *argonv1.Machine) bool {
 }
 
 // needsRestart reports whether an instance has to stop in order to reach the app's revision.
-func (p *Planner) needsRestart(app *argonv1.App, m *argonv1.Machine) bool {
+func (p *Planner) needsRestart(app *catalogv1.App, m *catalogv1.Machine) bool {
 	if m.GetInstanceOf().GetRevision() == app.GetRevision() {
 		return false
 	}
@@ -132,14 +133,14 @@ func (p *Planner) needsRestart(app *argonv1.App, m *argonv1.Machine) bool {
 }
 
 // isUnaffected reports whether an instance reaches the app's revision without a restart or a reload signal.
-func (p *Planner) isUnaffected(app *argonv1.App, m *argonv1.Machine) bool {
+func (p *Planner) isUnaffected(app *catalogv1.App, m *catalogv1.Machine) bool {
 	next := p.specInPlace(app, m)
 	return next != nil && appplan.SameRuntime(m.GetSpec(), next)
 }
 
 // specInPlace returns the spec that an instance has at the app's revision. It returns nil if the instance
 // has to stop regardless of that spec.
-func (p *Planner) specInPlace(app *argonv1.App, m *argonv1.Machine) *argonv1.MachineSpec {
+func (p *Planner) specInPlace(app *catalogv1.App, m *catalogv1.Machine) *argonv1.MachineSpec {
 	next := proto.CloneOf(m)
 	if p.misplaced(app, m) || m.GetInstanceOf().GetRevision() < app.GetRestart() || appplan.ApplySpec(p.st, app, next) != nil {
 		return nil
@@ -149,7 +150,7 @@ func (p *Planner) specInPlace(app *argonv1.App, m *argonv1.Machine) *argonv1.Mac
 
 // nextImage returns the image that an instance's server should unpack before the instance is
 // replaced, or "" if there is none.
-func (p *Planner) nextImage(app *argonv1.App, m *argonv1.Machine) string {
+func (p *Planner) nextImage(app *catalogv1.App, m *catalogv1.Machine) string {
 	image := app.GetSpec().GetTemplate().GetContainer().GetImageId()
 	if image == m.GetSpec().GetContainer().GetImageId() || !record.ToRun(m) || !record.Healthy(m) || p.misplaced(app, m) {
 		return ""
@@ -159,7 +160,7 @@ func (p *Planner) nextImage(app *argonv1.App, m *argonv1.Machine) string {
 
 // drainConnections withdraws an instance from load balancing, and reports whether the instance may
 // stop now. There is no delay if no other instance could take its connections.
-func (p *Planner) drainConnections(m *argonv1.Machine) bool {
+func (p *Planner) drainConnections(m *catalogv1.Machine) bool {
 	if !record.Healthy(m) || !record.ToRun(m) || !record.InNetwork(m) || !p.othersServe(m) {
 		return true
 	}
@@ -173,7 +174,7 @@ func (p *Planner) drainConnections(m *argonv1.Machine) bool {
 }
 
 // othersServe reports whether another instance of the same app accepts new connections.
-func (p *Planner) othersServe(m *argonv1.Machine) bool {
+func (p *Planner) othersServe(m *catalogv1.Machine) bool {
 	for other := range p.st.InstancesOf(m.GetInstanceOf().GetAppId()) {
 		if other.GetMeta().GetId() != m.GetMeta().GetId() && appplan.Serving(other) {
 			return true

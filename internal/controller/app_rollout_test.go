@@ -73,9 +73,9 @@ func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 				if step == interruptAt {
 					r.Apps.Put("g", updated(r.Apps.Get("g"), second))
 				}
-				serving := slices.DeleteFunc(slices.Collect(r.InstancesOf("g")), func(m *argonv1.Machine) bool { return !appplan.Serving(m) })
+				serving := slices.DeleteFunc(slices.Collect(r.InstancesOf("g")), func(m *catalogv1.Machine) bool { return !appplan.Serving(m) })
 				r.advance(100 * time.Millisecond)
-				stopped := func(m *argonv1.Machine) bool { return !record.ToRunHere(r.Machines.Get(m.GetMeta().GetId())) }
+				stopped := func(m *catalogv1.Machine) bool { return !record.ToRunHere(r.Machines.Get(m.GetMeta().GetId())) }
 				if len(serving) == 0 || slices.ContainsFunc(serving, stopped) {
 					t.Fatalf("%s update at step %d: connections fail at step %d: %v", second, interruptAt, step, r.instances())
 				}
@@ -96,7 +96,7 @@ func TestUpdateWaitsForImage(t *testing.T) {
 		r.Apps.Put("g", app)
 		r.settle()
 		r.expectRunning("new", 0)
-		r.prepared = &argonv1.PreparedImage{ImageId: "next", Error: failure}
+		r.prepared = &catalogv1.PreparedImage{ImageId: "next", Error: failure}
 		r.settle()
 		m := catalog.Named(&r.Machines, "web")
 		if m.GetSpec().GetContainer().GetImageId() != want || m.GetInstanceOf().GetNextImageId() != "" || r.Apps.Get("g").GetUpdating() {
@@ -129,9 +129,9 @@ func TestDependencies(t *testing.T) {
 	r.unhealthy = "db" // A failover does not wait, but the next start does.
 	r.dead(catalog.Named(&r.Machines, "web-1").GetAssignment().GetServerId())
 	expect("", true)
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	expect("", false)
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING })
 	expect("app db to become healthy", false)
 }
 
@@ -166,9 +166,9 @@ func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {
 	r.Apps.Put("backup", job)
 	r.endlessTasks = true
 	expectUser("web-1")
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	expectUser("backup-1")
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING })
 	expectUser("backup-1")
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "until app backup") {
 		t.Errorf("problem = %q", problem)
@@ -180,7 +180,7 @@ func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {
 func TestTrialBeginsBeforeTheNewInstanceRuns(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a")
 	r.settle()
-	r.set(func(app *argonv1.App) { app.Unverified = true })
+	r.set(func(app *catalogv1.App) { app.Unverified = true })
 	for m := range r.Machines.Values() {
 		m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING
 	}
@@ -199,7 +199,7 @@ func TestFailoverDuringUpdateKeepsTheHealthyRevision(t *testing.T) {
 	r.expect("web-1@a")
 	r.unhealthy = "bad"
 	r.update(specWith(t, "instances: 1"), r.unhealthy)
-	r.set(func(app *argonv1.App) { app.Unverified = true })
+	r.set(func(app *catalogv1.App) { app.Unverified = true })
 	r.settle()
 	r.Leases.Delete("a")
 	r.advance(time.Minute)

@@ -17,13 +17,13 @@ func TestWithdrawnGrantStartsNothing(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec    string
 		stopped bool
-		change  func(*argonv1.App)
+		change  func(*catalogv1.App)
 		running int
 	}{
-		"scale up": {"instances: 1", false, func(app *argonv1.App) { app.Spec.Instances = 2 }, 1},
-		"restart":  {"instances: 2", false, func(app *argonv1.App) { app.Revision, app.Restart = 2, 2 }, 2},
-		"start":    {"instances: 1", true, func(app *argonv1.App) { app.Desired = webApp().GetDesired() }, 0},
-		"job run":  {"job {tasks: 1}", false, func(app *argonv1.App) { app.Run, app.RunEnded = 2, nil }, 0},
+		"scale up": {"instances: 1", false, func(app *catalogv1.App) { app.Spec.Instances = 2 }, 1},
+		"restart":  {"instances: 2", false, func(app *catalogv1.App) { app.Revision, app.Restart = 2, 2 }, 2},
+		"start":    {"instances: 1", true, func(app *catalogv1.App) { app.Desired = webApp().GetDesired() }, 0},
+		"job run":  {"job {tasks: 1}", false, func(app *catalogv1.App) { app.Run, app.RunEnded = 2, nil }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			app := webApp()
@@ -88,10 +88,10 @@ func TestEverywhereAppStaysWithinQuota(t *testing.T) {
 func TestInstanceIsCreatedOnceItsNameIsFree(t *testing.T) {
 	app := webApp()
 	r, p := newAppCluster(t, app, "a"), NewPlanner()
-	r.Machines.Put("other", &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "other", Name: appplan.Name(app, 1)}, Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{},
-		Run:    &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
-		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
+	r.Machines.Put("other", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "other", Name: appplan.Name(app, 1)}, Spec: &argonv1.MachineSpec{}, Assignment: &catalogv1.Assignment{},
+		Run:    &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
+		Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
 	})
 	r.settle()
 	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)

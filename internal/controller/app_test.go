@@ -21,15 +21,15 @@ import (
 )
 
 // webApp returns an app named web with three instances.
-func webApp() *argonv1.App {
-	return &argonv1.App{
+func webApp() *catalogv1.App {
+	return &catalogv1.App{
 		Meta: &argonv1.Meta{Id: "g", Name: "web", Revision: 7}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
 		Spec: &argonv1.AppSpec{Instances: 3, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}}},
 	}
 }
 
 // updated returns a new revision of app with a different command.
-func updated(app *argonv1.App, command string) *argonv1.App {
+func updated(app *catalogv1.App, command string) *catalogv1.App {
 	app = proto.CloneOf(app)
 	apps.NewRevision(catalog.NewState(), app, proto.CloneOf(app.GetSpec()), nil)
 	app.Spec.Template.Container.Command = []string{command}
@@ -62,17 +62,17 @@ type appCluster struct {
 	badTask    uint32
 	maxHealthy int
 	// prepared is the result that agents report for an instance's next image.
-	prepared *argonv1.PreparedImage
+	prepared *catalogv1.PreparedImage
 	// endlessTasks keeps job tasks from completing.
 	endlessTasks bool
 	// clockOffset is how far the agents' clocks are ahead of the leader's.
 	clockOffset time.Duration
 }
 
-func newAppCluster(t *testing.T, app *argonv1.App, servers ...string) *appCluster {
+func newAppCluster(t *testing.T, app *catalogv1.App, servers ...string) *appCluster {
 	f := newFixture(servers...)
 	f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
-	f.Images.Put("i", &argonv1.Image{
+	f.Images.Put("i", &catalogv1.Image{
 		Meta: meta("i"), SourceFormat: "app", SizeBytes: gib,
 		Copies: []*argonv1.ImageCopy{{ServerId: servers[0], Ready: true}},
 	})
@@ -113,7 +113,7 @@ func (r *appCluster) advance(d time.Duration) {
 }
 
 // agent returns an instance as its server's agent would update it, or nil if nothing changes.
-func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
+func (r *appCluster) agent(m *catalogv1.Machine) *catalogv1.Machine {
 	on := m.GetAssignment().GetServerId()
 	if on == "" || !r.Leases.Has(on) || r.now.UnixMilli()/100%3 != 0 { // simulate agent latency
 		return nil
@@ -133,7 +133,7 @@ func (r *appCluster) agent(m *argonv1.Machine) *argonv1.Machine {
 		}
 		state = argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
-	next.Status = &argonv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
+	next.Status = &catalogv1.MachineStatus{State: state, ServerId: on, Epoch: m.GetAssignment().GetEpoch(), Reason: reason, Since: m.GetStatus().GetSince()}
 	next.Status.Unhealthy = r.unhealthy != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.unhealthy)
 	if slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.crashing) {
 		next.Status.Crashes = 2
@@ -167,7 +167,7 @@ func (r *appCluster) expect(want ...string) {
 	}
 }
 
-func (r *appCluster) set(change func(app *argonv1.App)) {
+func (r *appCluster) set(change func(app *catalogv1.App)) {
 	app := proto.CloneOf(r.Apps.Get("g"))
 	change(app)
 	r.Apps.Put("g", app)
@@ -181,7 +181,7 @@ func TestApp(t *testing.T) {
 		t.Errorf("image record has %d copies; per-server cached copies must not be recorded", n)
 	}
 
-	r.set(func(app *argonv1.App) { app.Spec.Instances = 4 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = 4 })
 	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c", "web-4@a")
 
@@ -191,15 +191,15 @@ func TestApp(t *testing.T) {
 	r.expect("web-1@b", "web-2@b", "web-3@c", "web-4@c")
 	r.alive("a")
 
-	r.set(func(app *argonv1.App) { app.Spec.Instances = 1 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = 1 })
 	r.advance(time.Second)
 	r.expect("web-1@b")
 
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED })
 	r.advance(time.Second)
 	r.expect("~web-1@")
 
-	r.set(func(app *argonv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED })
+	r.set(func(app *catalogv1.App) { app.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED })
 	r.advance(time.Second)
 	if r.expect(); r.Apps.Has("g") {
 		t.Error("app still exists")
@@ -211,7 +211,7 @@ func TestAppLabels(t *testing.T) {
 	r := newAppCluster(t, webApp(), "a", "b", "c")
 	r.advance(5 * time.Second)
 	r.minHealthy = 3
-	r.set(func(app *argonv1.App) { app.Meta.Labels = map[string]string{"role": "web"} })
+	r.set(func(app *catalogv1.App) { app.Meta.Labels = map[string]string{"role": "web"} })
 	r.advance(5 * time.Second)
 	for m := range r.InstancesOf("g") {
 		if !maps.Equal(m.GetMeta().GetLabels(), map[string]string{"role": "web"}) {
@@ -327,7 +327,7 @@ func TestRestart(t *testing.T) {
 	}
 	before := epochs()
 	r.minHealthy = 3
-	r.set(func(app *argonv1.App) { app.Revision, app.Restart, app.Updating = 2, 2, true })
+	r.set(func(app *catalogv1.App) { app.Revision, app.Restart, app.Updating = 2, 2, true })
 	r.advance(time.Minute)
 	if r.minHealthy != 3 || epochs() != before+3 || r.Apps.Get("g").GetUpdating() {
 		t.Errorf("minimum healthy instances = %d; %d of 3 restarted", r.minHealthy, epochs()-before)
@@ -362,7 +362,7 @@ func TestInstanceVolumes(t *testing.T) {
 	r.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING).Spec.VolumeIds = []string{"data-3"}
 	r.volume("data-3", 1, "a:in")
 	r.Relink()
-	r.set(func(app *argonv1.App) { app.Spec.Instances = 3 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = 3 })
 	r.advance(time.Second)
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "volume data-3 belongs to m") {
 		t.Errorf("problem = %q", problem)
@@ -406,7 +406,7 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 }
 
 // jobApp returns a job whose tasks take one second.
-func jobApp(job *argonv1.Job) *argonv1.App {
+func jobApp(job *argonv1.Job) *catalogv1.App {
 	app := webApp()
 	app.Meta.Created = timestamppb.New(noon)
 	app.Spec.Instances, app.Spec.Job = 0, job

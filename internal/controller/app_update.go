@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,13 +23,13 @@ import (
 // handleFailedUpdate rolls back or pauses an app's rolling update if an updated instance has
 // failed. It reports whether the update must not proceed. The "problem" argument describes any other
 // problem that the app has, and is appended to the reason for a pause.
-func (p *Planner) handleFailedUpdate(app *argonv1.App, instances []*argonv1.Machine, problem string) bool {
+func (p *Planner) handleFailedUpdate(app *catalogv1.App, instances []*catalogv1.Machine, problem string) bool {
 	if !app.GetUpdating() || app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
 	failure := p.updateFailure(app, instances)
 	if app.GetUpdatePaused() { // An instance in a crash loop runs briefly, which must not resume the update.
-		return failure != nil || slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+		return failure != nil || slices.ContainsFunc(instances, func(m *catalogv1.Machine) bool {
 			return m.GetInstanceOf().GetRevision() == app.GetRevision() && !p.onLostServer(m) && !p.isSettled(app, m)
 		})
 	}
@@ -48,7 +49,7 @@ func (p *Planner) handleFailedUpdate(app *argonv1.App, instances []*argonv1.Mach
 
 // rollsBack reports whether the failure of an app's update starts an automatic rollback. A failed restart
 // or automatic rollback does not, because it has not introduced a new spec.
-func rollsBack(app *argonv1.App) bool {
+func rollsBack(app *catalogv1.App) bool {
 	target := appplan.RollbackTarget(app)
 	if target < 0 || app.GetRestart() == app.GetRevision() || app.GetFailedUpdate().GetRolledBack() {
 		return false
@@ -57,7 +58,7 @@ func rollsBack(app *argonv1.App) bool {
 }
 
 // updateFailure describes why an app's update has failed, or returns nil if it has not.
-func (p *Planner) updateFailure(app *argonv1.App, instances []*argonv1.Machine) *argonv1.FailedUpdate {
+func (p *Planner) updateFailure(app *catalogv1.App, instances []*catalogv1.Machine) *argonv1.FailedUpdate {
 	for _, m := range instances {
 		if reason := p.instanceFailure(app, m); reason != "" {
 			return &argonv1.FailedUpdate{
@@ -70,7 +71,7 @@ func (p *Planner) updateFailure(app *argonv1.App, instances []*argonv1.Machine) 
 }
 
 // instanceFailure returns the reason why the update of an instance has failed, or "" if it has not.
-func (p *Planner) instanceFailure(app *argonv1.App, m *argonv1.Machine) string {
+func (p *Planner) instanceFailure(app *catalogv1.App, m *catalogv1.Machine) string {
 	c, s, deadline := m.GetInstanceOf(), m.GetStatus(), appplan.UpdateDeadline(app.GetSpec())
 	if image := s.GetPreparedImage(); appplan.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
 		return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
@@ -91,7 +92,7 @@ func (p *Planner) instanceFailure(app *argonv1.App, m *argonv1.Machine) string {
 }
 
 // failed reports whether an instance has exited, or has been pending or unhealthy for longer than deadline.
-func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
+func (p *Planner) failed(m *catalogv1.Machine, deadline time.Duration) bool {
 	switch s, a := m.GetStatus(), m.GetAssignment(); {
 	case record.Healthy(m), p.onLostServer(m):
 		return false
@@ -108,7 +109,7 @@ func (p *Planner) failed(m *argonv1.Machine, deadline time.Duration) bool {
 
 // rollBack returns an app to an earlier revision. It returns an error if the resulting spec is invalid or
 // is no longer allowed.
-func (p *Planner) rollBack(app *argonv1.App, failure *argonv1.FailedUpdate) error {
+func (p *Planner) rollBack(app *catalogv1.App, failure *argonv1.FailedUpdate) error {
 	next, target := proto.CloneOf(app), appplan.RollbackTarget(app)
 	previous := next.GetHistory()[target]
 	if previous.GetUnverified() {
@@ -138,7 +139,7 @@ func (p *Planner) rollBack(app *argonv1.App, failure *argonv1.FailedUpdate) erro
 
 // pauseUpdate records in the app's status why its rolling update cannot proceed.
 // Planner.updateAppStatus clears that reason when the failed instance recovers.
-func (p *Planner) pauseUpdate(app *argonv1.App, failure *argonv1.FailedUpdate, problem string) {
+func (p *Planner) pauseUpdate(app *catalogv1.App, failure *argonv1.FailedUpdate, problem string) {
 	next := proto.CloneOf(app)
 	next.UpdatePaused, next.WaitingFor = true, ""
 	next.Problem = fieldlimit.Truncate("update paused: " + join(failure.GetReason(), problem))
@@ -151,12 +152,12 @@ func (p *Planner) pauseUpdate(app *argonv1.App, failure *argonv1.FailedUpdate, p
 // updateComplete reports whether an app's instances are at its revision. If the app is running, every
 // instance must also exist and have been healthy for apps.MinHealthyTime. A job's revision applies to
 // the tasks that start later.
-func (p *Planner) updateComplete(app *argonv1.App, instances []*argonv1.Machine) bool {
+func (p *Planner) updateComplete(app *catalogv1.App, instances []*catalogv1.Machine) bool {
 	running := app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 	if running && app.GetSpec().GetJob() == nil && len(instances) < len(appplan.Slots(p.st, app)) {
 		return false
 	}
-	return !slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+	return !slices.ContainsFunc(instances, func(m *catalogv1.Machine) bool {
 		// This pass updates the unaffected instances, which need no further observation.
 		outdated := m.GetInstanceOf().GetRevision() != app.GetRevision() && !p.isUnaffected(app, m)
 		return !p.onLostServer(m) && (outdated || running && !p.isSettled(app, m))
@@ -164,7 +165,7 @@ func (p *Planner) updateComplete(app *argonv1.App, instances []*argonv1.Machine)
 }
 
 // endUpdate records in app that its update is complete.
-func endUpdate(app *argonv1.App, instances []*argonv1.Machine) {
+func endUpdate(app *catalogv1.App, instances []*catalogv1.Machine) {
 	app.Updating = false
 	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(instances) == 0 {
 		return

@@ -138,7 +138,7 @@ func TestAppVolumesGrow(t *testing.T) {
 	r.settle()
 	r.minHealthy = 3
 	for _, size := range []uint64{2 * gib, gib} { // a smaller size, as after a rollback, changes nothing
-		r.set(func(app *argonv1.App) { app.Spec.Volumes[0].SizeBytes = size })
+		r.set(func(app *catalogv1.App) { app.Spec.Volumes[0].SizeBytes = size })
 		r.advance(time.Second)
 		for v := range r.Volumes.Values() {
 			if v.GetDesiredSizeBytes() != 2*gib {
@@ -172,8 +172,8 @@ func TestInstanceDoesNotTakeAnotherWorkloadsPort(t *testing.T) {
 	app := webApp()
 	app.Spec.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
 	st := catalog.NewState()
-	st.Machines.Put("m", &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Project: "lab"}, Spec: app.GetSpec().GetTemplate()})
-	if appplan.ApplySpec(st, app, &argonv1.Machine{Meta: &argonv1.Meta{Id: "i"}, InstanceOf: &argonv1.InstanceOf{}}) == nil {
+	st.Machines.Put("m", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m", Project: "lab"}, Spec: app.GetSpec().GetTemplate()})
+	if appplan.ApplySpec(st, app, &catalogv1.Machine{Meta: &argonv1.Meta{Id: "i"}, InstanceOf: &argonv1.InstanceOf{}}) == nil {
 		t.Error("two workloads publish one port")
 	}
 }

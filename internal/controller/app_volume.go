@@ -7,6 +7,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -22,7 +23,7 @@ import (
 //
 // The instance may also start to use volumes that already exist. The action rewrites their records,
 // so that it fails if one of those volumes is concurrently removed or attached.
-func (p *Planner) provisionVolumes(app *argonv1.App, m *argonv1.Machine) (Action, error) {
+func (p *Planner) provisionVolumes(app *catalogv1.App, m *catalogv1.Machine) (Action, error) {
 	var a Action
 	place := appplan.Slot{Number: m.GetInstanceOf().GetNumber(), ServerID: m.GetInstanceOf().GetServerId()}
 	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
@@ -49,7 +50,7 @@ func (p *Planner) provisionVolumes(app *argonv1.App, m *argonv1.Machine) (Action
 	return a, nil
 }
 
-func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
+func uses(m *catalogv1.Machine, v *catalogv1.Volume) bool {
 	return slices.Contains(m.GetSpec().GetVolumeIds(), v.GetMeta().GetId())
 }
 
@@ -57,7 +58,7 @@ func uses(m *argonv1.Machine, v *argonv1.Volume) bool {
 // the planner had reserved for the action's new volumes.
 func (p *Planner) discardVolumes(a Action) {
 	for _, created := range a.Create {
-		if v, ok := created.(*argonv1.Volume); ok {
+		if v, ok := created.(*catalogv1.Volume); ok {
 			p.ledger.DeleteVolume(v)
 		}
 	}
@@ -65,7 +66,7 @@ func (p *Planner) discardVolumes(a Action) {
 
 // localHome returns the server that holds an instance's local volumes, or "" if the instance has
 // none yet. All of them must be on one server, or the instance could not run anywhere.
-func (p *Planner) localHome(app *argonv1.App, number uint32) string {
+func (p *Planner) localHome(app *catalogv1.App, number uint32) string {
 	for _, v := range app.GetSpec().GetVolumes() {
 		if home := driver.Home(catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), appplan.VolumeName(v, number))); home != "" {
 			return home
@@ -76,7 +77,7 @@ func (p *Planner) localHome(app *argonv1.App, number uint32) string {
 
 // updateInstance sets the spec of instance m to the app's current spec. It returns the action that
 // provides the instance's volumes. That action must be committed in the same transaction as m.
-func (p *Planner) updateInstance(app *argonv1.App, m *argonv1.Machine) (Action, error) {
+func (p *Planner) updateInstance(app *catalogv1.App, m *catalogv1.Machine) (Action, error) {
 	p.batch.updates++
 	if err := tenancy.CheckRequiredGrants(p.st, app); err != nil {
 		return Action{}, err
@@ -98,7 +99,7 @@ func (p *Planner) updateInstance(app *argonv1.App, m *argonv1.Machine) (Action, 
 
 // reclaimVolumes returns to a stopped instance the volumes that a job has used. If the job still
 // needs them and thereby keeps the app from starting, reclaimVolumes returns the reason.
-func (p *Planner) reclaimVolumes(app *argonv1.App, m *argonv1.Machine) (problem string) {
+func (p *Planner) reclaimVolumes(app *catalogv1.App, m *catalogv1.Machine) (problem string) {
 	next := proto.CloneOf(m)
 	a, err := p.updateInstance(app, next)
 	if err == nil {
@@ -115,7 +116,7 @@ func (p *Planner) reclaimVolumes(app *argonv1.App, m *argonv1.Machine) (problem 
 // putInstance plans an update of the instance's record m. The caller passes the Action that
 // updateInstance returned, which holds the changes to the instance's volumes. putInstance adds m to
 // that Action, so that the instance and its volumes are committed in one transaction.
-func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events ...*argonv1.Event) {
+func (p *Planner) putInstance(a Action, m *catalogv1.Machine, what string, events ...*argonv1.Event) {
 	a.replaced = p.st.Machines.Get(m.GetMeta().GetId())
 	p.ledger.PutMachine(m)
 	a.Why = fmt.Sprintf("%s %s %s", record.Noun(m), m.GetMeta().GetName(), what)
@@ -125,7 +126,7 @@ func (p *Planner) putInstance(a Action, m *argonv1.Machine, what string, events 
 
 // growVolumes requests the growth of each of an instance's volumes that is smaller than the app's
 // spec requires.
-func (p *Planner) growVolumes(app *argonv1.App, m *argonv1.Machine) {
+func (p *Planner) growVolumes(app *catalogv1.App, m *catalogv1.Machine) {
 	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
 		size := want.GetSizeBytes()
 		v := catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), appplan.VolumeName(want, m.GetInstanceOf().GetNumber()))

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -47,7 +48,7 @@ func TestTakeoversAssumeTheLoss(t *testing.T) {
 }
 
 func TestAssumptionsAreInherited(t *testing.T) {
-	put := func(id string) Action { return Action{Put: []proto.Message{&argonv1.Machine{Meta: meta(id)}}} }
+	put := func(id string) Action { return Action{Put: []proto.Message{&catalogv1.Machine{Meta: meta(id)}}} }
 	var s assumptions
 	s.add("a", 7)
 	s.of(put("m"))
@@ -70,7 +71,7 @@ func TestStaleFailoverIsRejected(t *testing.T) {
 	must(err)
 	var actions []Action
 	for _, id := range []string{"lost", "returned", "unfenced"} {
-		s, m := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}}, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}}
+		s, m := &argonv1.Server{Meta: &argonv1.Meta{Id: id, Name: id}}, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}}
 		must(store.Servers.Create(ctx, s))
 		must(store.Machines.Create(ctx, m))
 		actions = append(actions, Action{Why: id, Put: []proto.Message{m}, lostServers: lostServers{id: s.GetMeta().GetRevision()}})

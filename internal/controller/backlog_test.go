@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -15,8 +16,8 @@ func TestBacklog(t *testing.T) {
 	st, now := catalog.NewState(), time.Now()
 	for i := range 20 {
 		id := fmt.Sprintf("%02d", i)
-		st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED}, Assignment: &argonv1.Assignment{}})
-		st.VolumeStatus.Put(id, &argonv1.VolumeStatus{VolumeId: id})
+		st.Machines.Put(id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED}, Assignment: &catalogv1.Assignment{}})
+		st.VolumeStatus.Put(id, &argonv1.PrimaryStatus{VolumeId: id})
 	}
 	st.Machines.Get("19").Assignment.ServerId = "lost"
 	st.Relink()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/quarantine"
@@ -129,7 +130,7 @@ func (p *Planner) move(m balance.Move) {
 // is in sync, the store removes the old one. If disk is empty, the server chooses the disk. The
 // "why" argument says why the replica leaves its old location, such as "has higher usage". It
 // becomes part of the event message.
-func (p *Planner) moveReplica(v *argonv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
+func (p *Planner) moveReplica(v *catalogv1.Volume, old *argonv1.Replica, serverID, disk, why string) {
 	next := proto.CloneOf(v)
 	for _, r := range next.GetReplicas() {
 		r.Moving = r.GetId() == old.GetId()

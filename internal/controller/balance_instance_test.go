@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -25,13 +26,13 @@ func crowdedInstances(t *testing.T, copies uint32) *appCluster {
 }
 
 // balance applies one round of rebalancing and returns the instances selected to move.
-func (r *appCluster) balance() (moved []*argonv1.Machine, done bool) {
+func (r *appCluster) balance() (moved []*catalogv1.Machine, done bool) {
 	p := NewPlanner()
 	p.Plan(r.State, catalog.Changes{All: true}, r.now, r.seen)
 	for _, a := range p.Balance() {
 		done = done || a.Balanced
 		for _, put := range a.Put {
-			if m, ok := put.(*argonv1.Machine); ok {
+			if m, ok := put.(*catalogv1.Machine); ok {
 				moved = append(moved, m)
 				r.Machines.Put(m.GetMeta().GetId(), proto.CloneOf(m))
 			}
@@ -110,7 +111,7 @@ func TestInstanceVolumesHonorStorageConstraints(t *testing.T) {
 	made := 0
 	for _, a := range r.plan(0) {
 		for _, created := range a.Create {
-			if v, ok := created.(*argonv1.Volume); ok {
+			if v, ok := created.(*catalogv1.Volume); ok {
 				if made++; !proto.Equal(v.GetStorage(), want) || v.GetReplicas()[0].GetServerId() != "c" {
 					t.Errorf("unexpected volume: %v", v)
 				}

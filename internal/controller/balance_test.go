@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -75,21 +76,21 @@ func (b *balanceCluster) settle() {
 
 func (b *balanceCluster) carry(r proto.Message) {
 	switch r := proto.Clone(r).(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		if to := r.GetAssignment().GetMigration().GetToServerId(); to != "" {
 			b.moved[r.GetMeta().GetId()]++
 			workload.EndMigration(r.Assignment, nil, b.now, "")
 			r.Assignment.ServerId = to
 		}
 		if on := r.GetAssignment().GetServerId(); b.Leases.Has(on) {
-			r.Status = &argonv1.MachineStatus{State: isRunning, ServerId: on, Epoch: r.GetAssignment().GetEpoch()}
+			r.Status = &catalogv1.MachineStatus{State: isRunning, ServerId: on, Epoch: r.GetAssignment().GetEpoch()}
 			if !record.ToRunHere(r) {
 				r.Status.State = isStopped
 			}
 		}
 		b.Machines.Put(r.GetMeta().GetId(), r)
 		b.changed(catalog.KindMachine, r.GetMeta().GetId())
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		inSyncNow := 0
 		for _, x := range r.GetReplicas() {
 			if record.InSync(x) {
@@ -109,7 +110,7 @@ func (b *balanceCluster) carry(r proto.Message) {
 		b.Volumes.Put(r.GetMeta().GetId(), r)
 		b.changed(catalog.KindVolume, r.GetMeta().GetId())
 		b.measure()
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		if len(r.GetCopies()) < ImageCopies {
 			b.Errorf("image %s has %d copies", r.GetMeta().GetId(), len(r.GetCopies()))
 		}
@@ -193,7 +194,7 @@ func TestBalanceMovesImages(t *testing.T) {
 		b.Volumes.Delete(id)
 	}
 	for _, name := range []string{"i", "j"} {
-		b.Images.Put(name, &argonv1.Image{
+		b.Images.Put(name, &catalogv1.Image{
 			Meta: meta(name), SizeBytes: 30 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}},
 		})
 	}
@@ -316,7 +317,7 @@ func TestMoveEndsForAClone(t *testing.T) {
 	clone.Base, clone.Replicas[0].Based = &argonv1.Base{VolumeId: "v", SnapshotId: 1}, true
 	for _, a := range f.plan(0) {
 		for _, r := range a.Put {
-			if next, ok := r.(*argonv1.Volume); ok && next.GetMeta().GetId() == "v" {
+			if next, ok := r.(*catalogv1.Volume); ok && next.GetMeta().GetId() == "v" {
 				v = next
 			}
 		}
@@ -336,7 +337,7 @@ func TestBalanceWaitsForRecovery(t *testing.T) {
 		},
 		"images that never arrive": func(b *balanceCluster) {
 			for _, name := range []string{"stuck", "stuck too"} {
-				b.Images.Put(name, &argonv1.Image{Meta: meta(name), Copies: []*argonv1.ImageCopy{
+				b.Images.Put(name, &catalogv1.Image{Meta: meta(name), Copies: []*argonv1.ImageCopy{
 					{ServerId: "a", Ready: true, Moving: true},
 					{ServerId: "b", Ready: true},
 					{ServerId: "e", Since: timestamppb.New(noon.Add(-50 * time.Minute))},

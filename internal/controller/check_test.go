@@ -15,7 +15,7 @@ import (
 func TestCheckWaitsForOwnChanges(t *testing.T) {
 	for _, made := range []bool{true, false} {
 		f := newFixture("a")
-		f.VolumeStatus.Put("v", &argonv1.VolumeStatus{VolumeId: "v"})
+		f.VolumeStatus.Put("v", &argonv1.PrimaryStatus{VolumeId: "v"})
 		s, p := planInput{st: f.State, now: noon, seen: f.watched(noon)}, NewPlanner()
 		c := &check{log: slog.New(slog.DiscardHandler), ahead: changes(p.Plan(s.st, catalog.Changes{All: true}, s.now, s.seen))}
 		c.sync = func(context.Context) error {

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -33,7 +34,7 @@ const (
 	scheduled = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED
 )
 
-func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
+func (p *Planner) checkpoint(c *catalogv1.Checkpoint) {
 	m := p.st.Machines.Get(c.GetMachineId())
 	switch c.GetState() {
 	case cpRequested, cpTaking:
@@ -51,7 +52,7 @@ func (p *Planner) checkpoint(c *argonv1.Checkpoint) {
 }
 
 // checkpointAbortReason returns why a checkpoint can no longer be taken, or "" if it still can.
-func (p *Planner) checkpointAbortReason(c *argonv1.Checkpoint, m *argonv1.Machine) string {
+func (p *Planner) checkpointAbortReason(c *catalogv1.Checkpoint, m *catalogv1.Machine) string {
 	server := cmp.Or(c.GetServerId(), m.GetAssignment().GetServerId())
 	switch {
 	case m == nil:
@@ -72,7 +73,7 @@ func (p *Planner) checkpointAbortReason(c *argonv1.Checkpoint, m *argonv1.Machin
 
 // failCheckpoint marks an incomplete checkpoint as failed. A machine that was being suspended to
 // the checkpoint keeps running or restarts.
-func (p *Planner) failCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why string) {
+func (p *Planner) failCheckpoint(c *catalogv1.Checkpoint, m *catalogv1.Machine, why string) {
 	next, runs := proto.CloneOf(c), proto.CloneOf(m)
 	toRun := record.FailCheckpoint(next, runs, why)
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
@@ -88,7 +89,7 @@ func (p *Planner) failCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, why 
 	p.act(a)
 }
 
-func (p *Planner) setCheckpoint(c *argonv1.Checkpoint, state argonv1.CheckpointState, why string) {
+func (p *Planner) setCheckpoint(c *catalogv1.Checkpoint, state argonv1.CheckpointState, why string) {
 	next := proto.CloneOf(c)
 	next.State, next.Reason = state, fieldlimit.Truncate(why)
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
@@ -96,7 +97,7 @@ func (p *Planner) setCheckpoint(c *argonv1.Checkpoint, state argonv1.CheckpointS
 }
 
 // neededForResume reports whether any machine is waiting to resume from a checkpoint.
-func (p *Planner) neededForResume(c *argonv1.Checkpoint) bool {
+func (p *Planner) neededForResume(c *catalogv1.Checkpoint) bool {
 	for range p.st.MachinesToResume(c.GetMeta().GetId()) {
 		return true
 	}
@@ -104,15 +105,15 @@ func (p *Planner) neededForResume(c *argonv1.Checkpoint) bool {
 }
 
 // beingSuspended reports whether a machine's memory is being saved for suspension.
-func (p *Planner) beingSuspended(m *argonv1.Machine) bool {
-	return slices.ContainsFunc(workload.CheckpointsOf(p.st, m.GetMeta().GetId()), func(c *argonv1.Checkpoint) bool {
+func (p *Planner) beingSuspended(m *catalogv1.Machine) bool {
+	return slices.ContainsFunc(workload.CheckpointsOf(p.st, m.GetMeta().GetId()), func(c *catalogv1.Checkpoint) bool {
 		return record.ForSuspend(c) && record.BeingTaken(c)
 	})
 }
 
 // discard removes a checkpoint's snapshots and memory volume, and then the checkpoint's record. A
 // snapshot from which other volumes were cloned is kept until those volumes no longer need it.
-func (p *Planner) discard(c *argonv1.Checkpoint) {
+func (p *Planner) discard(c *catalogv1.Checkpoint) {
 	if p.neededForResume(c) {
 		return
 	}
@@ -146,7 +147,7 @@ func (p *Planner) discard(c *argonv1.Checkpoint) {
 
 // dropSnapshot removes a snapshot from volume v. A snapshot that was requested but never taken is
 // deleted immediately. Any other snapshot is marked for removal once no volume uses it as its base.
-func dropSnapshot(v *argonv1.Volume, id uint32) {
+func dropSnapshot(v *catalogv1.Volume, id uint32) {
 	if s := record.Snapshot(v, id); record.Taken(s) {
 		s.Removing = true
 		return
@@ -154,7 +155,7 @@ func dropSnapshot(v *argonv1.Volume, id uint32) {
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool { return s.GetId() == id })
 }
 
-func (p *Planner) putVolume(old, next *argonv1.Volume, what string) {
+func (p *Planner) putVolume(old, next *catalogv1.Volume, what string) {
 	if proto.Equal(old, next) {
 		return
 	}
@@ -164,9 +165,9 @@ func (p *Planner) putVolume(old, next *argonv1.Volume, what string) {
 
 // schedule requests a checkpoint of a machine when one is due, and prunes the oldest scheduled
 // checkpoints.
-func (p *Planner) schedule(m *argonv1.Machine) {
+func (p *Planner) schedule(m *catalogv1.Machine) {
 	every := m.GetSpec().GetCheckpointInterval().AsDuration()
-	busy, ready := workload.PendingCheckpoint(p.st, m) != nil, []*argonv1.Checkpoint{}
+	busy, ready := workload.PendingCheckpoint(p.st, m) != nil, []*catalogv1.Checkpoint{}
 	due := p.due(m.GetStatus().GetSince(), every)
 	for _, c := range workload.CheckpointsOf(p.st, m.GetMeta().GetId()) {
 		if c.GetPurpose() != scheduled {

@@ -8,16 +8,17 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 const suspend = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
 // checkpoint adds a checkpoint of machine m, with a memory volume and a snapshot of volume v.
-func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.Duration) *argonv1.Checkpoint {
-	c := &argonv1.Checkpoint{
+func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.Duration) *catalogv1.Checkpoint {
+	c := &catalogv1.Checkpoint{
 		Meta: meta(id), MachineId: "m", State: state, Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL,
-		MemoryVolumeId: "memory-" + id, Snapshots: map[string]uint32{"v": 1}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, Run: &argonv1.MachineRun{GenerationId: "as-then"}},
+		MemoryVolumeId: "memory-" + id, Snapshots: map[string]uint32{"v": 1}, Machine: &catalogv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v"}}, Run: &catalogv1.MachineRun{GenerationId: "as-then"}},
 	}
 	if m := f.Machines.Get("m"); m != nil && len(m.GetSpec().GetVolumeIds()) == 0 {
 		m.Spec.VolumeIds = []string{"v"} // match the checkpoint's volumes
@@ -35,14 +36,14 @@ func (f fixture) checkpoint(id string, state argonv1.CheckpointState, age time.D
 
 // planned runs the planner once. It returns the resulting records of the test's machine "m" and
 // checkpoint "c", and the reasons of the machine's events.
-func planned(f fixture) (m *argonv1.Machine, c *argonv1.Checkpoint, events []string) {
+func planned(f fixture) (m *catalogv1.Machine, c *catalogv1.Checkpoint, events []string) {
 	m, c = f.Machines.Get("m"), f.Checkpoints.Get("c")
 	for _, a := range f.plan(0) {
 		for _, rec := range a.Put {
 			switch r := rec.(type) {
-			case *argonv1.Machine:
+			case *catalogv1.Machine:
 				m = r
-			case *argonv1.Checkpoint:
+			case *catalogv1.Checkpoint:
 				if r.GetMeta().GetId() == "c" {
 					c = r
 				}
@@ -61,40 +62,40 @@ func planned(f fixture) (m *argonv1.Machine, c *argonv1.Checkpoint, events []str
 func TestLostMachineIsResumed(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
-		change func(f fixture, m *argonv1.Machine)
+		change func(f fixture, m *catalogv1.Machine)
 		wake   string
 		event  string
 	}{
-		{"latest checkpoint", func(f fixture, _ *argonv1.Machine) {
+		{"latest checkpoint", func(f fixture, _ *catalogv1.Machine) {
 			f.checkpoint("b", cpReady, time.Hour)
 			f.checkpoint("c", cpReady, time.Minute)
 		}, "c", "machine-resumed-from"},
-		{"incomplete checkpoint is skipped", func(f fixture, _ *argonv1.Machine) {
+		{"incomplete checkpoint is skipped", func(f fixture, _ *catalogv1.Machine) {
 			f.checkpoint("b", cpReady, time.Hour)
 			f.checkpoint("c", cpTaking, time.Minute).ServerId = "a"
 		}, "b", "machine-resumed-from"},
-		{"no checkpoint", func(fixture, *argonv1.Machine) {}, "", "machine-not-resumed"},
-		{"snapshot is missing", func(f fixture, _ *argonv1.Machine) {
+		{"no checkpoint", func(fixture, *catalogv1.Machine) {}, "", "machine-not-resumed"},
+		{"snapshot is missing", func(f fixture, _ *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			f.Volumes.Get("v").Snapshots = nil
 		}, "", "machine-not-resumed"},
-		{"memory is only on the lost server", func(f fixture, _ *argonv1.Machine) {
+		{"memory is only on the lost server", func(f fixture, _ *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			f.Volumes.Get("memory-c").Replicas[0].ServerId = "a"
 		}, "", "machine-not-resumed"},
-		{"lost while suspending", func(f fixture, m *argonv1.Machine) {
+		{"lost while suspending", func(f fixture, m *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Status.State = argonv1.MachineState_MACHINE_STATE_SUSPENDING
 		}, "c", "machine-resumed-from"},
-		{"restart policy", func(f fixture, m *argonv1.Machine) {
+		{"restart policy", func(f fixture, m *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART
 		}, "", ""},
-		{"not yet running", func(f fixture, m *argonv1.Machine) {
+		{"not yet running", func(f fixture, m *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Status.State = starting
 		}, "", ""},
-		{"already resuming from an older checkpoint", func(f fixture, m *argonv1.Machine) {
+		{"already resuming from an older checkpoint", func(f fixture, m *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute)
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "b"}
 		}, "b", ""},
@@ -121,36 +122,36 @@ func TestLostMachineIsResumed(t *testing.T) {
 // TestSuspension injects failures while a machine is being suspended. Afterwards, either the guest
 // must still be running, or the machine must be suspended with its memory saved.
 func TestSuspension(t *testing.T) {
-	taking := func(f fixture) *argonv1.Checkpoint {
+	taking := func(f fixture) *catalogv1.Checkpoint {
 		c := f.checkpoint("c", cpTaking, time.Minute)
 		c.Purpose, c.Snapshots, c.ServerId, c.Epoch = forSuspend, nil, "a", 3
 		return c
 	}
 	for _, tt := range []struct {
 		name   string
-		change func(f fixture, m *argonv1.Machine)
+		change func(f fixture, m *catalogv1.Machine)
 		wanted argonv1.DesiredState
 		server string
 		state  argonv1.CheckpointState
 	}{
-		{"in progress", func(f fixture, _ *argonv1.Machine) { taking(f) }, suspend, "a", cpTaking},
-		{"server lost before the save", func(f fixture, _ *argonv1.Machine) { taking(f); f.dead("a") }, run, "a", cpFailed},
-		{"memory save failed", func(f fixture, _ *argonv1.Machine) { taking(f).State = cpFailed }, run, "a", cpFailed},
-		{"no checkpoint requested", func(fixture, *argonv1.Machine) {}, run, "a", 0},
-		{"saved, guest still running", func(f fixture, m *argonv1.Machine) {
+		{"in progress", func(f fixture, _ *catalogv1.Machine) { taking(f) }, suspend, "a", cpTaking},
+		{"server lost before the save", func(f fixture, _ *catalogv1.Machine) { taking(f); f.dead("a") }, run, "a", cpFailed},
+		{"memory save failed", func(f fixture, _ *catalogv1.Machine) { taking(f).State = cpFailed }, run, "a", cpFailed},
+		{"no checkpoint requested", func(fixture, *catalogv1.Machine) {}, run, "a", 0},
+		{"saved, guest still running", func(f fixture, m *catalogv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "c"}
 		}, suspend, "a", cpReady},
-		{"saved, suspended", func(f fixture, m *argonv1.Machine) {
+		{"saved, suspended", func(f fixture, m *catalogv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume, m.Status.State = &argonv1.Resume{CheckpointId: "c"}, argonv1.MachineState_MACHINE_STATE_SUSPENDED
 		}, suspend, "", cpReady},
-		{"saved, server lost", func(f fixture, m *argonv1.Machine) {
+		{"saved, server lost", func(f fixture, m *catalogv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Resume = &argonv1.Resume{CheckpointId: "c"}
 			f.dead("a")
 		}, suspend, "", cpReady},
-		{"resumed, checkpoint consumed", func(f fixture, m *argonv1.Machine) {
+		{"resumed, checkpoint consumed", func(f fixture, m *catalogv1.Machine) {
 			taking(f).State = cpReady
 			m.Run.Desired, m.Status.State = run, running
 		}, run, "a", cpRemoving},
@@ -170,23 +171,23 @@ func TestSuspension(t *testing.T) {
 func TestSchedule(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
-		change  func(f fixture, m *argonv1.Machine)
+		change  func(f fixture, m *catalogv1.Machine)
 		creates bool
 		removes int
 	}{
-		{"first checkpoint due", func(fixture, *argonv1.Machine) {}, true, 0},
-		{"not due", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, 20*time.Second).Purpose = scheduled }, false, 0},
-		{"due again", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpReady, time.Minute).Purpose = scheduled }, true, 0},
-		{"recent failure", func(f fixture, _ *argonv1.Machine) { f.checkpoint("c", cpFailed, time.Second).Purpose = scheduled }, false, 0},
-		{"checkpoint in progress", func(f fixture, m *argonv1.Machine) { f.checkpoint("c", cpRequested, time.Minute) }, false, 0},
-		{"machine not running", func(_ fixture, m *argonv1.Machine) { m.Status.State = starting }, false, 0},
-		{"over the retention limit", func(f fixture, _ *argonv1.Machine) {
+		{"first checkpoint due", func(fixture, *catalogv1.Machine) {}, true, 0},
+		{"not due", func(f fixture, _ *catalogv1.Machine) { f.checkpoint("c", cpReady, 20*time.Second).Purpose = scheduled }, false, 0},
+		{"due again", func(f fixture, _ *catalogv1.Machine) { f.checkpoint("c", cpReady, time.Minute).Purpose = scheduled }, true, 0},
+		{"recent failure", func(f fixture, _ *catalogv1.Machine) { f.checkpoint("c", cpFailed, time.Second).Purpose = scheduled }, false, 0},
+		{"checkpoint in progress", func(f fixture, m *catalogv1.Machine) { f.checkpoint("c", cpRequested, time.Minute) }, false, 0},
+		{"machine not running", func(_ fixture, m *catalogv1.Machine) { m.Status.State = starting }, false, 0},
+		{"over the retention limit", func(f fixture, _ *catalogv1.Machine) {
 			for _, id := range []string{"c", "d", "e", "f"} {
 				f.checkpoint(id, cpReady, time.Second).Purpose = scheduled
 			}
 			f.checkpoint("g", cpReady, time.Second) // manual checkpoints are not pruned
 		}, false, 2},
-		{"no free space", func(f fixture, _ *argonv1.Machine) {
+		{"no free space", func(f fixture, _ *catalogv1.Machine) {
 			for s := range f.Servers.Values() {
 				s.Used = &argonv1.Resources{DiskBytes: 99 * gib}
 			}
@@ -201,7 +202,7 @@ func TestSchedule(t *testing.T) {
 			for _, a := range f.plan(0) {
 				creates = creates || len(a.Create) == 2
 				for _, rec := range a.Put {
-					if c, ok := rec.(*argonv1.Checkpoint); ok && c.GetState() == cpRemoving {
+					if c, ok := rec.(*catalogv1.Checkpoint); ok && c.GetState() == cpRemoving {
 						removes++
 					}
 				}

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,11 +32,11 @@ func TestDisksComeAndGo(t *testing.T) {
 		}
 		step := func(does func() bool) {
 			for _, a := range f.plan(0) {
-				v = a.Put[0].(*argonv1.Volume)
+				v = a.Put[0].(*catalogv1.Volume)
 				f.Volumes.Put("v", v)
 			}
 			f.simulateAgents(v, does)
-			if on := record.ReplicaServers(&argonv1.Volume{Replicas: record.InSyncSet(v)}); len(slices.Compact(on)) < 2 || len(v.GetReplicas()) > 12 {
+			if on := record.ReplicaServers(&catalogv1.Volume{Replicas: record.InSyncSet(v)}); len(slices.Compact(on)) < 2 || len(v.GetReplicas()) > 12 {
 				t.Fatalf("unexpected replicas: %v", v.GetReplicas())
 			}
 		}
@@ -61,7 +62,7 @@ func TestDisksComeAndGo(t *testing.T) {
 }
 
 // simulateAgents advances some of a volume's replicas by one step.
-func (f fixture) simulateAgents(v *argonv1.Volume, does func() bool) {
+func (f fixture) simulateAgents(v *catalogv1.Volume, does func() bool) {
 	v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return record.BeingRemoved(r) && does() })
 	for _, r := range v.GetReplicas() {
 		switch s := f.Servers.Get(r.GetServerId()); {
@@ -97,7 +98,7 @@ func TestNewDiskIsFilled(t *testing.T) {
 			moves += len(actions)
 		}
 		for _, a := range actions {
-			v := a.Put[0].(*argonv1.Volume)
+			v := a.Put[0].(*catalogv1.Volume)
 			f.simulateAgents(v, func() bool { return true })
 			f.Volumes.Put(v.GetMeta().GetId(), v)
 		}
@@ -122,7 +123,7 @@ func TestParentLeavesWithItsClone(t *testing.T) {
 		t.Helper()
 		for range 6 {
 			for _, a := range f.plan(0) {
-				v := a.Put[0].(*argonv1.Volume)
+				v := a.Put[0].(*catalogv1.Volume)
 				for _, r := range v.GetReplicas() {
 					r.Disk = record.MainDisk
 					for _, s := range v.GetSnapshots() {

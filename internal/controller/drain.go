@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -23,7 +24,7 @@ import (
 
 // mustLeave reports whether a machine must leave its server, because the server is being drained or
 // lacks the compute role.
-func (p *Planner) mustLeave(m *argonv1.Machine) bool {
+func (p *Planner) mustLeave(m *catalogv1.Machine) bool {
 	s := p.st.Servers.Get(m.GetAssignment().GetServerId())
 	return s.GetDrain() != nil || record.LacksRole(s, record.RoleCompute) && record.ServerMount(m.GetSpec()) == nil
 }
@@ -44,7 +45,7 @@ func (p *Planner) evacuated(serverID string) bool {
 
 // beginMove starts moving a machine if another server can take it and the limit on concurrent moves
 // allows it. A machine that fits nowhere else keeps running where it is.
-func (p *Planner) beginMove(m *argonv1.Machine) {
+func (p *Planner) beginMove(m *catalogv1.Machine) {
 	p.wait() // replan this machine until the move has started
 	from := m.GetAssignment().GetServerId()
 	server := p.st.Servers.Get(from)
@@ -81,7 +82,7 @@ func (p *Planner) beginMove(m *argonv1.Machine) {
 // migrationTarget chooses the target server for a live migration. If the machine cannot be
 // live-migrated, the error says why. A failed live migration is not retried, unless the target
 // server of that attempt has gone down or an outage has interrupted the attempt.
-func (p *Planner) migrationTarget(m *argonv1.Machine) (serverID string, err error) {
+func (p *Planner) migrationTarget(m *catalogv1.Machine) (serverID string, err error) {
 	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
 	case record.IsContainer(m):
@@ -104,7 +105,7 @@ func (p *Planner) interruptedByOutage(r *argonv1.MigrationReport) bool {
 }
 
 // unplaceableReason returns why a machine cannot currently run on another server, or "" if it can.
-func (p *Planner) unplaceableReason(m *argonv1.Machine) string {
+func (p *Planner) unplaceableReason(m *catalogv1.Machine) string {
 	if waits := p.waitsForDisk(m); waits != "" {
 		return waits
 	}
@@ -117,7 +118,7 @@ func (p *Planner) unplaceableReason(m *argonv1.Machine) string {
 // projectedLedger returns the capacity that the servers will have once all machines that are
 // currently moving have been placed. The machine in the "but" argument is left out. Capacity that
 // the other moving machines will need is therefore not counted as free.
-func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
+func (p *Planner) projectedLedger(but *catalogv1.Machine) *placement.Ledger {
 	ledger := p.ledger.Fork()
 	for m := range p.st.MachinesMoving() {
 		if m.GetMeta().GetId() == but.GetMeta().GetId() || !record.Leaving(m.GetAssignment()) {
@@ -132,7 +133,7 @@ func (p *Planner) projectedLedger(but *argonv1.Machine) *placement.Ledger {
 
 // cancelMove cancels the move of a machine that was stopped in order to move it, but that no longer
 // fits on any other server. The machine restarts on its original server.
-func (p *Planner) cancelMove(m *argonv1.Machine, why string) {
+func (p *Planner) cancelMove(m *catalogv1.Machine, why string) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
 	message := fmt.Sprintf("is restarting on server %s, which %s: %s",
@@ -157,7 +158,7 @@ func (p *Planner) moving(from string) int {
 
 // reportCannotMove emits a one-time event that explains why a machine cannot leave a drained
 // server.
-func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
+func (p *Planner) reportCannotMove(m *catalogv1.Machine, why string) {
 	message := fmt.Sprintf("cannot leave server %s, which %s: %s",
 		p.name(m.GetAssignment().GetServerId()), drainReason(p.st.Servers.Get(m.GetAssignment().GetServerId())), why)
 	p.act(Action{
@@ -167,7 +168,7 @@ func (p *Planner) reportCannotMove(m *argonv1.Machine, why string) {
 }
 
 // endMove clears the move request of a machine that has arrived on its new server.
-func (p *Planner) endMove(m *argonv1.Machine) {
+func (p *Planner) endMove(m *catalogv1.Machine) {
 	next := proto.CloneOf(m)
 	next.Assignment.Move = nil
 	message := fmt.Sprintf("moved from server %s to %s",

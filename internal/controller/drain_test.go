@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -35,7 +36,7 @@ func moves(actions []Action) []string {
 	var out []string
 	for _, a := range actions {
 		for _, rec := range a.Put {
-			if m, ok := rec.(*argonv1.Machine); ok {
+			if m, ok := rec.(*catalogv1.Machine); ok {
 				said := fmt.Sprintf("%s on %s, epoch %d, move epoch %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), m.GetAssignment().GetMove().GetEpoch())
 				if mig := m.GetAssignment().GetMigration(); mig != nil {
 					said = fmt.Sprintf("%s on %s, epoch %d, migrating to %s at epoch %d", m.GetMeta().GetName(), m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), mig.GetToServerId(), mig.GetEpoch())
@@ -51,17 +52,17 @@ func moves(actions []Action) []string {
 }
 
 func TestDrainMovesMachines(t *testing.T) {
-	leaving := func(m *argonv1.Machine) *argonv1.Machine {
-		m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: 3}
+	leaving := func(m *catalogv1.Machine) *catalogv1.Machine {
+		m.Assignment.Move = &catalogv1.Move{FromServerId: "a", Epoch: 3}
 		return m
 	}
 	// The helper function "sent" gives a machine a pending migration to server b. The helper
 	// function "failed" gives a machine a failed migration.
-	sent := func(m *argonv1.Machine) *argonv1.Machine {
+	sent := func(m *catalogv1.Machine) *catalogv1.Machine {
 		workload.RequestMigration(m.Assignment, "i", "b", noon, time.Minute)
 		return m
 	}
-	failed := func(m *argonv1.Machine) *argonv1.MigrationReport {
+	failed := func(m *catalogv1.Machine) *argonv1.MigrationReport {
 		m.Assignment.LastEpoch = 4
 		m.Assignment.LastMigration = &argonv1.MigrationReport{FromServerId: "a", ToServerId: "b", Ended: timestamppb.New(noon), Failure: "broken"}
 		return m.GetAssignment().GetLastMigration()
@@ -138,7 +139,7 @@ func TestDrainMovesMachines(t *testing.T) {
 		"waits for a checkpoint in progress": {
 			func(f fixture) {
 				f.machine("m", "a", wantsRun, isRunning)
-				f.Checkpoints.Put("c", &argonv1.Checkpoint{
+				f.Checkpoints.Put("c", &catalogv1.Checkpoint{
 					Meta: meta("c"), MachineId: "m", ServerId: "a", Epoch: 3, State: cpTaking, Taken: timestamppb.New(noon),
 				})
 			},
@@ -218,17 +219,17 @@ func TestDrainMovesMachines(t *testing.T) {
 }
 
 func TestEvacuationMovesReplicas(t *testing.T) {
-	heldBy := func(server string) func(fixture, *argonv1.Volume) {
-		return func(_ fixture, v *argonv1.Volume) {
+	heldBy := func(server string) func(fixture, *catalogv1.Volume) {
+		return func(_ fixture, v *catalogv1.Volume) {
 			v.Attachment, v.Clean = &argonv1.Attachment{ServerId: server}, false
 		}
 	}
-	lost := func(server string) func(fixture, *argonv1.Volume) {
-		return func(f fixture, v *argonv1.Volume) { heldBy("b")(f, v); f.dead(server) }
+	lost := func(server string) func(fixture, *catalogv1.Volume) {
+		return func(f fixture, v *catalogv1.Volume) { heldBy("b")(f, v); f.dead(server) }
 	}
 	for name, c := range map[string]struct {
 		replicas []string
-		change   func(fixture, *argonv1.Volume)
+		change   func(fixture, *catalogv1.Volume)
 		evacuate bool
 		want     []string
 	}{
@@ -257,7 +258,7 @@ func TestEvacuationMovesReplicas(t *testing.T) {
 			var got []string
 			for _, a := range f.plan(0) {
 				for _, rec := range a.Put {
-					got = show(rec.(*argonv1.Volume))
+					got = show(rec.(*catalogv1.Volume))
 				}
 			}
 			if !slices.Equal(got, c.want) {
@@ -292,7 +293,7 @@ func TestBadDisk(t *testing.T) {
 			var got []string
 			for _, a := range f.plan(0) {
 				for _, rec := range a.Put {
-					got = show(rec.(*argonv1.Volume))
+					got = show(rec.(*catalogv1.Volume))
 				}
 			}
 			if !slices.Equal(got, c.want) {
@@ -305,14 +306,14 @@ func TestBadDisk(t *testing.T) {
 // The copy of an image on an evacuated server is removed once another server has the image.
 func TestEvacuationMovesImages(t *testing.T) {
 	f := newFixture("a", "b", "c").drain("a", &argonv1.Drain{Evacuate: true})
-	f.Images.Put("i", &argonv1.Image{Meta: meta("i"), Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}})
-	next := only[*argonv1.Image](t, f.plan(0))
+	f.Images.Put("i", &catalogv1.Image{Meta: meta("i"), Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}})
+	next := only[*catalogv1.Image](t, f.plan(0))
 	if len(next.GetCopies()) != 3 || next.GetCopies()[0].GetServerId() != "a" {
 		t.Fatalf("unexpected image copies: %v", next.GetCopies())
 	}
 	next.Copies[1].Ready = true
 	f.Images.Put("i", next)
-	next = only[*argonv1.Image](t, f.plan(0))
+	next = only[*catalogv1.Image](t, f.plan(0))
 	if len(next.GetCopies()) != 2 || next.GetCopies()[0].GetServerId() == "a" {
 		t.Errorf("unexpected image copies: %v", next.GetCopies())
 	}
@@ -389,9 +390,9 @@ func TestDrainEnds(t *testing.T) {
 func apply(t *rapid.T, f fixture, a Action) {
 	for _, rec := range a.Put {
 		switch r := rec.(type) {
-		case *argonv1.Machine:
+		case *catalogv1.Machine:
 			f.Machines.Put(r.GetMeta().GetId(), r)
-		case *argonv1.Volume:
+		case *catalogv1.Volume:
 			before, after := countInSync(f.Volumes.Get(r.GetMeta().GetId())), countInSync(r)
 			if after < before && after < int(r.GetDesiredReplicas()) {
 				t.Fatalf("volume %s goes from %d replicas in sync to %d", r.GetMeta().GetName(), before, after)
@@ -401,7 +402,7 @@ func apply(t *rapid.T, f fixture, a Action) {
 	}
 }
 
-func countInSync(v *argonv1.Volume) int {
+func countInSync(v *catalogv1.Volume) int {
 	n := 0
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == inSync {
@@ -412,7 +413,7 @@ func countInSync(v *argonv1.Volume) int {
 }
 
 // migrated completes a machine's migration as its agent would.
-func migrated(m *argonv1.Machine, succeeded bool) {
+func migrated(m *catalogv1.Machine, succeeded bool) {
 	mig := m.GetAssignment().GetMigration()
 	m.Assignment.Migration, m.Assignment.LastMigration = nil, &argonv1.MigrationReport{FromServerId: m.GetAssignment().GetServerId(), ToServerId: mig.GetToServerId(), Ended: timestamppb.New(noon)}
 	if !succeeded {
@@ -444,7 +445,7 @@ func stepAgents(t *rapid.T, f fixture) bool {
 			t.Fatalf("machine %s runs on %s and was placed on %s", id, m.GetStatus().GetServerId(), m.GetAssignment().GetServerId())
 		}
 		if m.GetStatus().GetState() != want {
-			m.Status = &argonv1.MachineStatus{State: want, ServerId: m.GetAssignment().GetServerId(), Epoch: m.GetAssignment().GetEpoch()}
+			m.Status = &catalogv1.MachineStatus{State: want, ServerId: m.GetAssignment().GetServerId(), Epoch: m.GetAssignment().GetEpoch()}
 			f.Machines.Put(id, m)
 			acted = true
 		}

@@ -3,7 +3,7 @@ package controller
 import (
 	"slices"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
@@ -35,7 +35,7 @@ func (s scheduler) Throttled(from string) bool {
 // ReserveCopy reports whether a volume may be copied to the given servers now. If so, it counts the
 // copies against the limits on concurrent copies. The "from" argument is the server that is being
 // evacuated. It is "" if the limits do not apply to these copies.
-func (s scheduler) ReserveCopy(v *argonv1.Volume, from string, to []string) bool {
+func (s scheduler) ReserveCopy(v *catalogv1.Volume, from string, to []string) bool {
 	p := s.p
 	if from == "" {
 		return true

@@ -8,6 +8,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -59,10 +60,10 @@ func (f fixture) dead(servers ...string) fixture {
 	return f
 }
 
-func (f fixture) machine(name, server string, wanted argonv1.DesiredState, state argonv1.MachineState) *argonv1.Machine {
-	m := &argonv1.Machine{
-		Meta: meta(name), Assignment: &argonv1.Assignment{ServerId: server, Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
-		Status: &argonv1.MachineStatus{
+func (f fixture) machine(name, server string, wanted argonv1.DesiredState, state argonv1.MachineState) *catalogv1.Machine {
+	m := &catalogv1.Machine{
+		Meta: meta(name), Assignment: &catalogv1.Assignment{ServerId: server, Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: gib},
+		Status: &catalogv1.MachineStatus{
 			State: state, ServerId: server, Epoch: 3, Starts: 2, Since: timestamppb.New(noon.Add(-time.Minute)),
 		},
 	}
@@ -71,8 +72,8 @@ func (f fixture) machine(name, server string, wanted argonv1.DesiredState, state
 }
 
 // volume adds a detached volume. Replicas are given as "server:state" and get IDs starting at 1.
-func (f fixture) volume(name string, wanted uint32, replicas ...string) *argonv1.Volume {
-	v := &argonv1.Volume{
+func (f fixture) volume(name string, wanted uint32, replicas ...string) *catalogv1.Volume {
+	v := &catalogv1.Volume{
 		Meta: meta(name), SizeBytes: gib, DesiredReplicas: wanted, Epoch: 4, Clean: true,
 		NextReplicaId: uint32(len(replicas) + 1),
 	}
@@ -129,7 +130,7 @@ func (f fixture) watched(since time.Time) Observation {
 }
 
 // show formats a volume's replicas in the notation of fixture.volume.
-func show(v *argonv1.Volume) []string {
+func show(v *catalogv1.Volume) []string {
 	names := map[argonv1.ReplicaState]string{creating: "new", inSync: "in", outOfSync: "out", removing: "gone"}
 	var out []string
 	for _, r := range v.GetReplicas() {

@@ -47,7 +47,7 @@ func (p *Planner) fenced(st *catalog.State, r *catalogv1.FloatingIPRelease) bool
 
 // unassignFloatingIPs extends the action that deletes m. The API refuses to remove the target of a floating IP,
 // but an instance also goes when its server leaves or its job runs again. The floating IP keeps its address.
-func unassignFloatingIPs(st *catalog.State, m *argonv1.Machine, deletion *Action) {
+func unassignFloatingIPs(st *catalog.State, m *catalogv1.Machine, deletion *Action) {
 	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		next := proto.CloneOf(a)
 		next.Spec.To.MachineId = ""

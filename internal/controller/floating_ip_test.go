@@ -13,21 +13,21 @@ import (
 func TestPendingRelease(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
-		change   func(fixture, *argonv1.Machine)
+		change   func(fixture, *catalogv1.Machine)
 		released bool
 	}{
-		{"server has a lease", func(fixture, *argonv1.Machine) {}, false},
-		{"server has a lease, machine has left", func(_ fixture, m *argonv1.Machine) { m.Assignment.ServerId = "b" }, false},
-		{"machine stays", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Spec.OnFailure = stay }, false},
-		{"failover is only planned", func(f fixture, _ *argonv1.Machine) { f.dead("a") }, false},
-		{"volumes are not taken over", func(f fixture, m *argonv1.Machine) {
+		{"server has a lease", func(fixture, *catalogv1.Machine) {}, false},
+		{"server has a lease, machine has left", func(_ fixture, m *catalogv1.Machine) { m.Assignment.ServerId = "b" }, false},
+		{"machine stays", func(f fixture, m *catalogv1.Machine) { f.dead("a"); m.Spec.OnFailure = stay }, false},
+		{"failover is only planned", func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, false},
+		{"volumes are not taken over", func(f fixture, m *catalogv1.Machine) {
 			f.dead("a")
 			m.Assignment.ServerId, m.Assignment.FormerServerId = "b", "a"
 		}, false},
-		{"machine has failed over", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Assignment.ServerId = "b" }, true},
-		{"server is confirmed off", func(f fixture, m *argonv1.Machine) { f.dead("a"); m.Assignment.ServerId = "" }, true},
-		{"machine is removed", func(f fixture, _ *argonv1.Machine) { f.dead("a").Machines.Delete("m") }, true},
-		{"server is removed", func(f fixture, _ *argonv1.Machine) { f.dead("a").Servers.Delete("a") }, true},
+		{"machine has failed over", func(f fixture, m *catalogv1.Machine) { f.dead("a"); m.Assignment.ServerId = "b" }, true},
+		{"server is confirmed off", func(f fixture, m *catalogv1.Machine) { f.dead("a"); m.Assignment.ServerId = "" }, true},
+		{"machine is removed", func(f fixture, _ *catalogv1.Machine) { f.dead("a").Machines.Delete("m") }, true},
+		{"server is removed", func(f fixture, _ *catalogv1.Machine) { f.dead("a").Servers.Delete("a") }, true},
 	} {
 		for _, removing := range []bool{false, true} {
 			f := newFixture("a", "b")

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -97,7 +98,7 @@ func TestGracePeriods(t *testing.T) {
 // An instance cannot report during an outage, so its update deadline counts from the outage's end.
 func TestStatusAgeExcludesOutage(t *testing.T) {
 	f := newFixture("a")
-	f.Apps.Put("g", &argonv1.App{Meta: meta("g"), Updating: true})
+	f.Apps.Put("g", &catalogv1.App{Meta: meta("g"), Updating: true})
 	m := f.machine("m", "a", run, running)
 	m.InstanceOf = &argonv1.InstanceOf{AppId: "g"}
 	f.Relink()

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -15,7 +16,7 @@ import (
 
 // hold leaves a machine assigned to its lost server, and reports what the machine is waiting for.
 // The guest may still be running, so the failover policy is not applied yet.
-func (p *Planner) hold(m *argonv1.Machine, hold workload.Hold) {
+func (p *Planner) hold(m *catalogv1.Machine, hold workload.Hold) {
 	p.wait() // the hold also depends on the leases of the servers that have replicas
 	server := p.name(m.GetAssignment().GetServerId())
 	reason := hold.Explain(p.st, m)
@@ -39,7 +40,7 @@ func (p *Planner) hold(m *argonv1.Machine, hold workload.Hold) {
 
 // skipsTakeover reports whether a step gives up a machine's latest guest without taking over any of
 // its volumes, so that no replica makes the step wait for its promise.
-func (p *Planner) skipsTakeover(m *argonv1.Machine, step workload.Step) bool {
+func (p *Planner) skipsTakeover(m *catalogv1.Machine, step workload.Step) bool {
 	switch step {
 	case workload.Remove, workload.Release:
 		return true
@@ -52,7 +53,7 @@ func (p *Planner) skipsTakeover(m *argonv1.Machine, step workload.Step) bool {
 // waitsForPromises reports whether a machine may still be running on its replicas' promises, and
 // requeues the current record if so. One lease TTL after the loss of its server, each replica has
 // either stopped promising or lost its own lease.
-func (p *Planner) waitsForPromises(m *argonv1.Machine) bool {
+func (p *Planner) waitsForPromises(m *catalogv1.Machine) bool {
 	id := workload.PromisedServer(p.st, m)
 	if id == "" {
 		return false
@@ -71,7 +72,7 @@ func (p *Planner) waitsForPromises(m *argonv1.Machine) bool {
 // waitsForReplicas reports whether a machine's failover must wait because it would need a replica that
 // may be partitioned together with the machine's server, and requeues the current record if so. The
 // takeover could not complete, but the new assignment would make the server kill its guest on return.
-func (p *Planner) waitsForReplicas(m *argonv1.Machine) bool {
+func (p *Planner) waitsForReplicas(m *catalogv1.Machine) bool {
 	on := m.GetAssignment().GetServerId()
 	if on == "" || !p.appearsLost(on) {
 		return false
@@ -96,7 +97,7 @@ func (p *Planner) waitsForReplicas(m *argonv1.Machine) bool {
 
 // interrupted reports whether a machine had a guest on a server that is lost, or from which an
 // operator has released it.
-func (p *Planner) interrupted(m *argonv1.Machine) bool {
+func (p *Planner) interrupted(m *catalogv1.Machine) bool {
 	on := m.GetAssignment().GetServerId()
 	return (on == "" || p.lost(on)) && record.Interrupted(m)
 }

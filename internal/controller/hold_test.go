@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,10 +23,10 @@ func (f fixture) attachedDisk(name string, replicas ...string) string {
 }
 
 // step plans once, applies the actions, and returns machine m and the reasons of the events.
-func (f fixture) step() (*argonv1.Machine, []string) { return f.stepAfter(leaseTime(f.State)) }
+func (f fixture) step() (*catalogv1.Machine, []string) { return f.stepAfter(leaseTime(f.State)) }
 
 // stepAfter is like step, for servers that were lost the given time ago.
-func (f fixture) stepAfter(lost time.Duration) (*argonv1.Machine, []string) {
+func (f fixture) stepAfter(lost time.Duration) (*catalogv1.Machine, []string) {
 	actions := f.plan(lost)
 	for _, a := range actions {
 		f.carry(a)
@@ -38,28 +39,28 @@ func TestHold(t *testing.T) {
 	all := []argonv1.DesiredState{run, stop, remove}
 	for _, tt := range []struct {
 		name   string
-		change func(fixture, *argonv1.Machine)
+		change func(fixture, *catalogv1.Machine)
 		held   []argonv1.DesiredState
 		reason string
 	}{
-		{"fenced", func(fixture, *argonv1.Machine) {}, nil, ""},
-		{"policy stay", func(_ fixture, m *argonv1.Machine) { m.Spec.OnFailure = stay }, all, "failover policy is stay"},
-		{"unfenced assignment", func(_ fixture, m *argonv1.Machine) { m.Assignment.Unfenced = true }, all, "fencing was suspended"},
-		{"unfenced server", func(f fixture, _ *argonv1.Machine) { f.Servers.Get("a").Unfenced = true }, all, "fencing was suspended"},
-		{"paused", func(f fixture, _ *argonv1.Machine) {
+		{"fenced", func(fixture, *catalogv1.Machine) {}, nil, ""},
+		{"policy stay", func(_ fixture, m *catalogv1.Machine) { m.Spec.OnFailure = stay }, all, "failover policy is stay"},
+		{"unfenced assignment", func(_ fixture, m *catalogv1.Machine) { m.Assignment.Unfenced = true }, all, "fencing was suspended"},
+		{"unfenced server", func(f fixture, _ *catalogv1.Machine) { f.Servers.Get("a").Unfenced = true }, all, "fencing was suspended"},
+		{"paused", func(f fixture, _ *catalogv1.Machine) {
 			f.Cluster = &argonv1.Cluster{HaPaused: timestamppb.New(noon)}
 		}, all[:1], "high availability is paused"},
-		{"removed server", func(f fixture, m *argonv1.Machine) {
+		{"removed server", func(f fixture, m *catalogv1.Machine) {
 			m.Spec.OnFailure, m.Assignment.Unfenced = stay, true
 			f.Servers.Delete("a")
 		}, nil, ""},
-		{"no live in-sync replica", func(f fixture, m *argonv1.Machine) {
+		{"no live in-sync replica", func(f fixture, m *catalogv1.Machine) {
 			m.Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:out")}
 		}, all, "volume v is in sync only on a"},
-		{"a live in-sync replica", func(f fixture, m *argonv1.Machine) {
+		{"a live in-sync replica", func(f fixture, m *catalogv1.Machine) {
 			m.Spec.VolumeIds = []string{f.attachedDisk("v", "a:in", "b:in")}
 		}, nil, ""},
-		{"disk swapped in the spec", func(f fixture, m *argonv1.Machine) {
+		{"disk swapped in the spec", func(f fixture, m *catalogv1.Machine) {
 			m.Assignment.ActiveHardware = &argonv1.Hardware{Disks: []*argonv1.Device{{Id: f.attachedDisk("v", "a:in")}}}
 			m.Spec.VolumeIds = []string{f.volume("new", 1, "b:in").GetMeta().GetId()}
 		}, all, "replicas are all unreachable"},
@@ -168,10 +169,10 @@ func TestHoldOutlastsReassignment(t *testing.T) {
 
 // A step that takes no volume over waits until the last promise has expired.
 func TestStepsWithoutTakeoverWaitForPromises(t *testing.T) {
-	for name, change := range map[string]func(fixture, *argonv1.Machine){
-		"stop":   func(_ fixture, m *argonv1.Machine) { m.Run.Desired = stop },
-		"remove": func(_ fixture, m *argonv1.Machine) { m.Run.Desired = remove },
-		"other volumes": func(f fixture, m *argonv1.Machine) {
+	for name, change := range map[string]func(fixture, *catalogv1.Machine){
+		"stop":   func(_ fixture, m *catalogv1.Machine) { m.Run.Desired = stop },
+		"remove": func(_ fixture, m *catalogv1.Machine) { m.Run.Desired = remove },
+		"other volumes": func(f fixture, m *catalogv1.Machine) {
 			m.Spec.VolumeIds = []string{f.volume("new", 1, "b:in").GetMeta().GetId()}
 		},
 	} {
@@ -230,7 +231,7 @@ func TestInstancesAreConcurrentUnlessSingleton(t *testing.T) {
 	app.Spec.Instances, app.Spec.Singleton = 1, true
 	r := newAppCluster(t, app, "a")
 	for _, singleton := range []bool{true, false} {
-		r.set(func(app *argonv1.App) { app.Spec.Singleton, app.Revision = singleton, app.GetRevision()+1 })
+		r.set(func(app *catalogv1.App) { app.Spec.Singleton, app.Revision = singleton, app.GetRevision()+1 })
 		r.settle()
 		if m := slices.Collect(r.InstancesOf(app.GetMeta().GetId()))[0]; m.GetInstanceOf().GetConcurrent() == singleton {
 			t.Errorf("singleton = %v, but the instance is %v", singleton, m.GetInstanceOf())

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -18,7 +19,7 @@ const ImageCopies = 2
 
 // image keeps copies of an image on enough servers, or completes the image's removal. A copy that
 // is the base of replicas on the same server is kept for as long as that server exists.
-func (p *Planner) image(i *argonv1.Image) {
+func (p *Planner) image(i *catalogv1.Image) {
 	if i.GetRemoving() {
 		p.removeImage(i)
 		return
@@ -73,7 +74,7 @@ func (p *Planner) image(i *argonv1.Image) {
 
 // readyCopies counts the complete copies of an image that are on live servers and are not being
 // moved.
-func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
+func (p *Planner) readyCopies(i *catalogv1.Image) (n int) {
 	for _, c := range i.GetCopies() {
 		if c.GetReady() && !c.GetMoving() && placement.Alive(p.st, c.GetServerId()) && !p.evacuated(c.GetServerId()) {
 			n++
@@ -84,7 +85,7 @@ func (p *Planner) readyCopies(i *argonv1.Image) (n int) {
 
 // removeImage deletes an image's record once no volume needs the image. The servers then delete
 // their copies.
-func (p *Planner) removeImage(i *argonv1.Image) {
+func (p *Planner) removeImage(i *catalogv1.Image) {
 	if len(lineage.OnImage(p.st, i.GetMeta().GetId())) > 0 {
 		return
 	}
@@ -100,7 +101,7 @@ func (p *Planner) removeImage(i *argonv1.Image) {
 
 // readyElsewhere reports whether a live server has a complete copy of the image, ignoring the given
 // copy.
-func (p *Planner) readyElsewhere(i *argonv1.Image, but *argonv1.ImageCopy) bool {
+func (p *Planner) readyElsewhere(i *catalogv1.Image, but *argonv1.ImageCopy) bool {
 	return slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool {
 		return c.GetServerId() != but.GetServerId() && c.GetReady() && placement.Alive(p.st, c.GetServerId())
 	})

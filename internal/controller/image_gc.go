@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -17,7 +18,7 @@ const imageRetention = 24 * time.Hour
 
 // collectImage tracks the use of an automatically imported image, and deletes the image after
 // imageRetention without use. It reports whether it has planned a change.
-func (p *Planner) collectImage(i *argonv1.Image) bool {
+func (p *Planner) collectImage(i *catalogv1.Image) bool {
 	if !i.GetAutomatic() {
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -27,7 +28,7 @@ const (
 )
 
 // job plans the next step for a job's tasks.
-func (p *Planner) job(app *argonv1.App, instances map[uint32]*argonv1.Machine) {
+func (p *Planner) job(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) {
 	if p.maybeStartRun(app, instances) || app.GetRun() > 0 && app.GetRunEnded() == nil && p.waitsForDependencies(app, instances) {
 		return
 	}
@@ -74,7 +75,7 @@ func (p *Planner) job(app *argonv1.App, instances map[uint32]*argonv1.Machine) {
 
 // maybeStartRun starts a job's next run if it is due. It returns true if the job needs no further
 // planning in this pass.
-func (p *Planner) maybeStartRun(app *argonv1.App, instances map[uint32]*argonv1.Machine) bool {
+func (p *Planner) maybeStartRun(app *catalogv1.App, instances map[uint32]*catalogv1.Machine) bool {
 	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return false
 	}
@@ -110,7 +111,7 @@ func (p *Planner) maybeStartRun(app *argonv1.App, instances map[uint32]*argonv1.
 			return true
 		}
 	}
-	if runs && slices.ContainsFunc(values(instances), func(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
+	if runs && slices.ContainsFunc(values(instances), func(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
 		for _, m := range instances { // stop the previous run's tasks first
 			p.removeInstance(m)
 		}
@@ -123,19 +124,19 @@ func (p *Planner) maybeStartRun(app *argonv1.App, instances map[uint32]*argonv1.
 }
 
 // needsRerun reports whether another app awaits a job that has changed since its last run.
-func (p *Planner) needsRerun(app *argonv1.App) bool {
+func (p *Planner) needsRerun(app *catalogv1.App) bool {
 	return appplan.RunIsOutdated(p.st, app) && len(appplan.Awaiting(p.st, app)) > 0
 }
 
-func values(m map[uint32]*argonv1.Machine) []*argonv1.Machine {
-	var list []*argonv1.Machine
+func values(m map[uint32]*catalogv1.Machine) []*catalogv1.Machine {
+	var list []*catalogv1.Machine
 	for _, v := range m {
 		list = append(list, v)
 	}
 	return list
 }
 
-func (p *Planner) endRun(app *argonv1.App, failed uint32) {
+func (p *Planner) endRun(app *catalogv1.App, failed uint32) {
 	next := proto.CloneOf(app)
 	next.RunEnded = timestamppb.New(p.now)
 	severity, reason, message := argonv1.Severity_SEVERITY_INFO, "app-done",
@@ -147,7 +148,7 @@ func (p *Planner) endRun(app *argonv1.App, failed uint32) {
 	p.putApp(app, next, severity, reason, message)
 }
 
-func (p *Planner) putApp(app, next *argonv1.App, severity argonv1.Severity, reason, message string) {
+func (p *Planner) putApp(app, next *catalogv1.App, severity argonv1.Severity, reason, message string) {
 	p.act(Action{
 		Why: fmt.Sprintf("app %s: %s", app.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.AppEvent(app, severity, reason, message)},
@@ -156,7 +157,7 @@ func (p *Planner) putApp(app, next *argonv1.App, severity argonv1.Severity, reas
 
 // startTask restarts a task, either for a new run of its job or after a failure. It returns the
 // reason if the task cannot be started.
-func (p *Planner) startTask(app *argonv1.App, m *argonv1.Machine) (problem string) {
+func (p *Planner) startTask(app *catalogv1.App, m *catalogv1.Machine) (problem string) {
 	if m.GetAssignment().GetServerId() != "" {
 		return "" // wait until the task is unassigned
 	}
@@ -185,7 +186,7 @@ func (p *Planner) startTask(app *argonv1.App, m *argonv1.Machine) (problem strin
 }
 
 // limitTask stops a task that exceeds the job's time limit.
-func (p *Planner) limitTask(app *argonv1.App, m *argonv1.Machine) {
+func (p *Planner) limitTask(app *catalogv1.App, m *catalogv1.Machine) {
 	limit := app.GetSpec().GetJob().GetTimeLimit().AsDuration()
 	if limit == 0 || !record.Running(m) || !p.statusOlderThan(m, limit) {
 		return

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -16,7 +17,7 @@ import (
 )
 
 // machine plans the next step for a machine's assignment.
-func (p *Planner) machine(m *argonv1.Machine) {
+func (p *Planner) machine(m *catalogv1.Machine) {
 	if record.ToSuspend(m) && m.GetRun().GetResume() == nil { // its memory has not been saved yet
 		if !p.beingSuspended(m) {
 			next := proto.CloneOf(m)
@@ -66,7 +67,7 @@ func (p *Planner) machine(m *argonv1.Machine) {
 // asWorkload extracts the fields that determine a machine's assignment. A newer version of argon
 // may have written a desired state that this version does not know. Such a machine is left for the
 // newer version to handle.
-func asWorkload(m *argonv1.Machine) workload.Workload {
+func asWorkload(m *catalogv1.Machine) workload.Workload {
 	w := workload.Workload{Assignment: m.GetAssignment(), Stopped: record.AtRest(m), Arrived: record.Arrived(m)}
 	switch m.GetRun().GetDesired() {
 	case argonv1.DesiredState_DESIRED_STATE_RUNNING:
@@ -79,7 +80,7 @@ func asWorkload(m *argonv1.Machine) workload.Workload {
 	return w
 }
 
-func (p *Planner) removeMachine(m *argonv1.Machine) {
+func (p *Planner) removeMachine(m *catalogv1.Machine) {
 	p.ledger.DeleteMachine(m)
 	a := Action{
 		Why:    fmt.Sprintf("%s %s removed", record.Noun(m), m.GetMeta().GetName()),
@@ -93,7 +94,7 @@ func (p *Planner) removeMachine(m *argonv1.Machine) {
 
 // unplace unassigns a stopped machine from its server. The memory that was reserved for the machine
 // becomes available to other machines.
-func (p *Planner) unplace(m *argonv1.Machine) {
+func (p *Planner) unplace(m *catalogv1.Machine) {
 	next := proto.CloneOf(m)
 	reason := m.GetStatus().GetReason()
 	if m.GetAssignment().GetServerId() != "" && p.lost(m.GetAssignment().GetServerId()) {
@@ -113,7 +114,7 @@ func (p *Planner) unplace(m *argonv1.Machine) {
 }
 
 // place finds a server for a machine that is unassigned or whose server is lost.
-func (p *Planner) place(m *argonv1.Machine) {
+func (p *Planner) place(m *catalogv1.Machine) {
 	if on := m.GetAssignment(); on.GetMove().GetPreemptedBy() != "" && !p.lost(on.GetServerId()) {
 		p.unassignPreempted(m)
 		return
@@ -180,7 +181,7 @@ func (p *Planner) place(m *argonv1.Machine) {
 // onFailure returns a machine with its failover policy applied, if its server was lost while it was
 // running. It does not modify m. The result must be committed only with a new assignment, because
 // the lost server would otherwise discard its frozen guest when it returns.
-func (p *Planner) onFailure(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Event) {
+func (p *Planner) onFailure(m *catalogv1.Machine) (*catalogv1.Machine, []*argonv1.Event) {
 	if m.GetSpec().GetOnFailure() != argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || m.GetRun().GetResume() != nil || !p.interrupted(m) {
 		return m, nil
 	}
@@ -199,13 +200,13 @@ func (p *Planner) onFailure(m *argonv1.Machine) (*argonv1.Machine, []*argonv1.Ev
 
 // endMigration clears a live migration from a machine's record, because the machine's agent is no
 // longer performing it.
-func (p *Planner) endMigration(m *argonv1.Machine, why string) {
+func (p *Planner) endMigration(m *catalogv1.Machine, why string) {
 	workload.EndMigration(m.Assignment, p.st.Servers.Get(m.GetAssignment().GetServerId()), p.now, why)
 }
 
 // waitsForShare describes the first share that a workload cannot mount because the share is still being
 // created, or returns "" if there is none. A share gets its file server last.
-func (p *Planner) waitsForShare(m *argonv1.Machine) string {
+func (p *Planner) waitsForShare(m *catalogv1.Machine) string {
 	for _, use := range m.GetSpec().GetShares() {
 		if use.GetPath() != "" && catalog.NamedIn(&p.st.Machines, m.GetMeta().GetProject(), use.GetName()) == nil {
 			return fmt.Sprintf("share %s is still being created", use.GetName())
@@ -217,7 +218,7 @@ func (p *Planner) waitsForShare(m *argonv1.Machine) string {
 // waitsForDisk checks whether all of a machine's volumes are available. It returns a description of
 // the first volume that no server can currently serve, or "" if there is none. While a volume is
 // unavailable, moving the machine to another server would not help.
-func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
+func (p *Planner) waitsForDisk(m *catalogv1.Machine) string {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := p.st.Volumes.Get(id)
 		if v == nil {
@@ -233,7 +234,7 @@ func (p *Planner) waitsForDisk(m *argonv1.Machine) string {
 // putMachine plans an update of a machine's record, if the record "next" differs from the record
 // "old". Otherwise it does nothing and emits none of the events, so that an unchanged state is not
 // reported twice.
-func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...*argonv1.Event) {
+func (p *Planner) putMachine(old, next *catalogv1.Machine, what string, events ...*argonv1.Event) {
 	if old.GetAssignment().GetEpoch() == next.GetAssignment().GetEpoch() && proto.Equal(old, next) { // comparing epochs first is cheaper
 		return
 	}
@@ -247,9 +248,9 @@ func (p *Planner) putMachine(old, next *argonv1.Machine, what string, events ...
 
 // setStatus sets the status of a machine that is not running anywhere. An unchanged status keeps
 // its timestamp.
-func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reason string) {
+func (p *Planner) setStatus(m *catalogv1.Machine, state argonv1.MachineState, reason string) {
 	old := m.GetStatus()
-	next := &argonv1.MachineStatus{
+	next := &catalogv1.MachineStatus{
 		State: state, Reason: reason, ServerId: m.GetAssignment().GetServerId(), Epoch: m.GetAssignment().GetEpoch(),
 		Starts: old.GetStarts(), Since: timestamppb.New(p.now),
 	}
@@ -264,12 +265,12 @@ func (p *Planner) setStatus(m *argonv1.Machine, state argonv1.MachineState, reas
 //
 // A machine that has stopped on a live server is unassigned. That server's agent writes the status as long as the
 // machine is assigned to it, so the agent and the controller would otherwise overwrite each other without end.
-func (p *Planner) setWaiting(m *argonv1.Machine, reason string) {
+func (p *Planner) setWaiting(m *catalogv1.Machine, reason string) {
 	if on := m.GetAssignment().GetServerId(); on != "" && !p.lost(on) {
 		workload.Unassign(m.Assignment)
 		m.Run.ForceStop = false
 	}
-	var before *argonv1.ReportedState
+	var before *catalogv1.ReportedState
 	if record.Interrupted(m) {
 		before = record.LastReport(m)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -71,7 +72,7 @@ func TestMachines(t *testing.T) {
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				m := f.machine("m", "a", run, stopped)
-				m.Assignment.Move, m.Run.ForceStop = &argonv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}, true
+				m.Assignment.Move, m.Run.ForceStop = &catalogv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}, true
 				return f
 			},
 			want:   &wantMachine{"a", 4, pending, "restarted; starting on a"},
@@ -82,7 +83,7 @@ func TestMachines(t *testing.T) {
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				m := f.machine("m", "a", run, stopped)
-				m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}
+				m.Assignment.Move = &catalogv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}
 				m.Spec.VolumeIds = []string{"gone"}
 				return f
 			},
@@ -93,7 +94,7 @@ func TestMachines(t *testing.T) {
 			cluster: func() fixture {
 				f := newFixture("a", "b")
 				m := f.machine("m", "a", run, running)
-				m.Assignment.Move = &argonv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}
+				m.Assignment.Move = &catalogv1.Move{FromServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Restart: true}
 				return f
 			},
 		},
@@ -163,7 +164,7 @@ func TestMachines(t *testing.T) {
 			name: "does not wait for another replica's image fetch",
 			cluster: func() fixture {
 				f := newFixture("a", "b")
-				f.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
+				f.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
 				v := f.volume("v", 2, "a:in", "b:new")
 				v.Epoch, v.Base = 0, &argonv1.Base{ImageId: "i"}
 				f.machine("m", "", run, pending).Spec.VolumeIds = []string{"v"}
@@ -283,7 +284,7 @@ func TestMachines(t *testing.T) {
 			if len(actions) != 1 || len(actions[0].Put) != 1 {
 				t.Fatalf("planned %+v, want one change", actions)
 			}
-			m := actions[0].Put[0].(*argonv1.Machine)
+			m := actions[0].Put[0].(*catalogv1.Machine)
 			got := wantMachine{m.GetAssignment().GetServerId(), m.GetAssignment().GetEpoch(), m.GetStatus().GetState(), m.GetStatus().GetReason()}
 			if got != *tt.want {
 				t.Errorf("machine becomes %+v, want %+v", got, *tt.want)
@@ -325,7 +326,7 @@ func TestPlanDoesNotOvercommitMemory(t *testing.T) {
 	}
 	on := map[string]int{}
 	for _, a := range f.plan(time.Minute) {
-		on[a.Put[0].(*argonv1.Machine).GetAssignment().GetServerId()]++
+		on[a.Put[0].(*catalogv1.Machine).GetAssignment().GetServerId()]++
 	}
 	if on["a"] != 2 || on["b"] != 2 || on["c"] != 1 {
 		t.Errorf("8 GiB machines per server: %v; want 2 on each server with 18 GiB, and 1 unplaced", on)

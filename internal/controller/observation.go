@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
@@ -122,7 +122,7 @@ func isRecent(s sighting, st *catalog.State, now time.Time) bool {
 }
 
 // checkpointStateAge returns how long the observer has seen a checkpoint in its current state.
-func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) time.Duration {
+func (o Observation) checkpointStateAge(c *catalogv1.Checkpoint, now time.Time) time.Duration {
 	s, known := o.checkpoints[c.GetMeta().GetId()]
 	if !known {
 		return 0
@@ -133,7 +133,7 @@ func (o Observation) checkpointStateAge(c *argonv1.Checkpoint, now time.Time) ti
 // statusAge returns how long the observer has seen an instance in its current status. It is 0 unless
 // the instance's app is being updated or is a job with a time limit. It counts again after an outage,
 // during which the instance may have been frozen and could not report.
-func (o Observation) statusAge(m *argonv1.Machine, now time.Time) time.Duration {
+func (o Observation) statusAge(m *catalogv1.Machine, now time.Time) time.Duration {
 	s, known := o.statuses[m.GetMeta().GetId()]
 	if !known || s.version != statusVersion(m) {
 		return 0
@@ -148,7 +148,7 @@ func (o Observation) lastOutage(serverID string) time.Time {
 }
 
 // statusVersion changes with an instance's state, and also when the instance gets a new revision.
-func statusVersion(m *argonv1.Machine) int64 {
+func statusVersion(m *catalogv1.Machine) int64 {
 	return m.GetStatus().GetSince().AsTime().UnixNano() + int64(m.GetInstanceOf().GetRevision())
 }
 

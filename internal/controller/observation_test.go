@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -168,7 +169,7 @@ func TestCheckpointTimeoutsUseLeaderClock(t *testing.T) {
 			c := f.Checkpoints.Get("c")
 			for _, a := range Plan(f.State, now, seen.Observe(f.State, now), nil) {
 				for _, rec := range a.Put {
-					if r, ok := rec.(*argonv1.Checkpoint); ok {
+					if r, ok := rec.(*catalogv1.Checkpoint); ok {
 						c = r
 					}
 				}

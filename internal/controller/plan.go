@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -40,7 +41,7 @@ type Action struct {
 	// subject is the record for which the action was planned.
 	subject catalog.Ref
 	// replaced is the former record of an instance in Put whose addresses may have changed.
-	replaced *argonv1.Machine
+	replaced *catalogv1.Machine
 	// base is the state that the plan began with.
 	base *catalog.State
 	// serialize is set if the action needs catalog.Txn.Serialize.
@@ -71,12 +72,12 @@ func (p *Planner) due(last *timestamppb.Timestamp, every time.Duration) bool {
 
 // checkpointStateOlderThan reports whether a checkpoint has been in its current state for at least
 // limit.
-func (p *Planner) checkpointStateOlderThan(c *argonv1.Checkpoint, limit time.Duration) bool {
+func (p *Planner) checkpointStateOlderThan(c *catalogv1.Checkpoint, limit time.Duration) bool {
 	return p.elapsed(limit - p.seen.checkpointStateAge(c, p.now))
 }
 
 // statusOlderThan reports whether an instance has had its current status for at least limit.
-func (p *Planner) statusOlderThan(m *argonv1.Machine, limit time.Duration) bool {
+func (p *Planner) statusOlderThan(m *catalogv1.Machine, limit time.Duration) bool {
 	return p.elapsed(limit - p.seen.statusAge(m, p.now))
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/tidwall/btree"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -61,7 +61,7 @@ type Planner struct {
 	instanceProblems map[string]map[uint32]string
 
 	// driverOf returns the driver of a volume's store.
-	driverOf func(*argonv1.Volume) driver.Driver
+	driverOf func(*catalogv1.Volume) driver.Driver
 
 	balancer   balancer
 	evacuation evacuation

@@ -57,7 +57,7 @@ func newRandomCluster(t *rapid.T) *randomCluster {
 	if rapid.Bool().Draw(t, "of an image") {
 		clone.Base = &argonv1.Base{ImageId: "i"}
 	}
-	f.Images.Put("i", &argonv1.Image{
+	f.Images.Put("i", &catalogv1.Image{
 		Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b", Ready: true}},
 	})
 	f.Relink()
@@ -173,8 +173,8 @@ func (w *randomCluster) changeServer(id string) {
 func (w *randomCluster) changeMachine(id string) {
 	m := proto.CloneOf(w.Machines.Get(id))
 	if m == nil {
-		m = &argonv1.Machine{
-			Meta: meta(id), Run: &argonv1.MachineRun{}, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{},
+		m = &catalogv1.Machine{
+			Meta: meta(id), Run: &catalogv1.MachineRun{}, Assignment: &catalogv1.Assignment{}, Status: &catalogv1.MachineStatus{},
 			Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 10 * gib},
 		}
 		if w.maybe("checkpoints") {
@@ -197,7 +197,7 @@ func (w *randomCluster) report(id string) {
 	if m == nil {
 		return
 	}
-	m.Status = &argonv1.MachineStatus{
+	m.Status = &catalogv1.MachineStatus{
 		ServerId: m.GetAssignment().GetServerId(), Epoch: m.GetAssignment().GetEpoch(), Since: timestamppb.New(w.now),
 		State: rapid.SampledFrom([]argonv1.MachineState{
 			argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_SUSPENDED, argonv1.MachineState_MACHINE_STATE_FAILED,
@@ -216,7 +216,7 @@ func (w *randomCluster) report(id string) {
 func (w *randomCluster) changeVolume(id string) {
 	v := proto.CloneOf(w.Volumes.Get(id))
 	if v == nil {
-		v = &argonv1.Volume{Meta: meta(id), SizeBytes: gib, NextReplicaId: 1}
+		v = &catalogv1.Volume{Meta: meta(id), SizeBytes: gib, NextReplicaId: 1}
 		if w.maybe("of the image") && w.Images.Has("i") {
 			v.Base = &argonv1.Base{ImageId: "i"}
 		} else if parent := w.Volumes.Get("v"); id == "w" && len(parent.GetSnapshots()) > 0 && w.maybe("a clone") {
@@ -269,7 +269,7 @@ func (w *randomCluster) attach(id, server string) {
 	} else {
 		v.Attachment, v.Clean = &argonv1.Attachment{ServerId: server}, false
 		v.Epoch++
-		w.VolumeStatus.Put(id, &argonv1.VolumeStatus{VolumeId: id})
+		w.VolumeStatus.Put(id, &argonv1.PrimaryStatus{VolumeId: id})
 		w.touch(catalog.KindVolumeStatus, id)
 	}
 	w.Volumes.Put(id, v)
@@ -280,7 +280,7 @@ func (w *randomCluster) changeImage() {
 	i := proto.CloneOf(w.Images.Get("i"))
 	switch {
 	case i == nil:
-		i = &argonv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}}
+		i = &catalogv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}}}
 	case w.maybe("goes"):
 		i.Removing = true
 	default:
@@ -295,7 +295,7 @@ func (w *randomCluster) changeImage() {
 func (w *randomCluster) changeCheckpoint(server string) {
 	c := proto.CloneOf(w.Checkpoints.Get("c"))
 	if c == nil {
-		c = &argonv1.Checkpoint{Meta: meta("c"), MachineId: "m", Snapshots: map[string]uint32{"v": 1}}
+		c = &catalogv1.Checkpoint{Meta: meta("c"), MachineId: "m", Snapshots: map[string]uint32{"v": 1}}
 	}
 	c.ServerId = server
 	c.State = rapid.SampledFrom([]argonv1.CheckpointState{cpRequested, cpTaking, cpReady, cpFailed, cpRemoving}).Draw(w.T, "state")
@@ -347,15 +347,15 @@ func (w *randomCluster) applyAction(a Action) {
 func (f fixture) carry(a Action) (changed []catalog.Ref) {
 	for _, r := range slices.Concat(a.Create, a.Put) {
 		switch r := proto.Clone(r).(type) {
-		case *argonv1.Machine:
+		case *catalogv1.Machine:
 			f.Machines.Put(r.GetMeta().GetId(), r)
-		case *argonv1.Volume:
+		case *catalogv1.Volume:
 			f.Volumes.Put(r.GetMeta().GetId(), r)
-		case *argonv1.Image:
+		case *catalogv1.Image:
 			f.Images.Put(r.GetMeta().GetId(), r)
-		case *argonv1.Checkpoint:
+		case *catalogv1.Checkpoint:
 			f.Checkpoints.Put(r.GetMeta().GetId(), r)
-		case *argonv1.App:
+		case *catalogv1.App:
 			f.Apps.Put(r.GetMeta().GetId(), r)
 		case *catalogv1.FirewallRule:
 			f.Firewall.Put(r.GetMeta().GetId(), r)
@@ -392,15 +392,15 @@ func (f fixture) carry(a Action) (changed []catalog.Ref) {
 func refOf(r proto.Message) catalog.Ref {
 	id := r.(interface{ GetMeta() *argonv1.Meta }).GetMeta().GetId()
 	switch r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		return catalog.Ref{Kind: catalog.KindMachine, ID: id}
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		return catalog.Ref{Kind: catalog.KindVolume, ID: id}
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		return catalog.Ref{Kind: catalog.KindImage, ID: id}
-	case *argonv1.Checkpoint:
+	case *catalogv1.Checkpoint:
 		return catalog.Ref{Kind: catalog.KindCheckpoint, ID: id}
-	case *argonv1.App:
+	case *catalogv1.App:
 		return catalog.Ref{Kind: catalog.KindApp, ID: id}
 	case *argonv1.Server:
 		return catalog.Ref{Kind: catalog.KindServer, ID: id}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -27,7 +28,7 @@ func (p *Planner) byPriority(ids []string) {
 
 // preemptFor stops lower-priority machines to free capacity for a machine that fits nowhere. It
 // returns a description of what the machine is waiting for, or "" if preemption cannot help.
-func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
+func (p *Planner) preemptFor(m *catalogv1.Machine) (waits string) {
 	id, own := m.GetMeta().GetId(), record.Priority(m)
 	if own < 0 || own == 0 && !p.st.AnyOfLowPriority() {
 		return ""
@@ -39,7 +40,7 @@ func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 		}
 	}
 	if len(names) == 0 {
-		_, others := p.ledger.Preempt(workload.Demand(p.st, m), func(o *argonv1.Machine) bool {
+		_, others := p.ledger.Preempt(workload.Demand(p.st, m), func(o *catalogv1.Machine) bool {
 			return outranks(m, o) && record.ToRun(o) && o.GetAssignment().GetMove() == nil && o.GetAssignment().GetMigration() == nil
 		})
 		for _, o := range others {
@@ -55,12 +56,12 @@ func (p *Planner) preemptFor(m *argonv1.Machine) (waits string) {
 
 // outranks reports whether m may preempt other. Every editor can choose the highest priority, so a
 // workload yields to another project only if its own priority is low.
-func outranks(m, other *argonv1.Machine) bool {
+func outranks(m, other *catalogv1.Machine) bool {
 	rank := record.Priority(other)
 	return rank < record.Priority(m) && (rank < 0 || other.GetMeta().GetProject() == m.GetMeta().GetProject())
 }
 
-func (p *Planner) preempt(o, to *argonv1.Machine) {
+func (p *Planner) preempt(o, to *catalogv1.Machine) {
 	next := proto.CloneOf(o)
 	workload.RequestRestart(next.Assignment, p.now)
 	next.Assignment.Move.PreemptedBy = to.GetMeta().GetId()
@@ -70,7 +71,7 @@ func (p *Planner) preempt(o, to *argonv1.Machine) {
 
 // unassignPreempted unassigns a preempted machine that has stopped. The machine is placed again
 // once there is capacity, after any machines of higher priority.
-func (p *Planner) unassignPreempted(m *argonv1.Machine) {
+func (p *Planner) unassignPreempted(m *catalogv1.Machine) {
 	p.wait()
 	next := proto.CloneOf(m)
 	to := nameFor(m, p.st.Machines.Get(m.GetAssignment().GetMove().GetPreemptedBy()))
@@ -80,7 +81,7 @@ func (p *Planner) unassignPreempted(m *argonv1.Machine) {
 }
 
 // nameFor returns the name of another workload for use in the status or the events of m.
-func nameFor(m, other *argonv1.Machine) string {
+func nameFor(m, other *catalogv1.Machine) string {
 	if other != nil && other.GetMeta().GetProject() != m.GetMeta().GetProject() {
 		return "work in another project"
 	}

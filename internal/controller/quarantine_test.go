@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/quarantine"
@@ -29,7 +30,7 @@ func TestPanicDiscardsPartialPlan(t *testing.T) {
 	var placed []string
 	for _, a := range p.Plan(f.State, catalog.Changes{All: true}, noon, f.watched(noon)) {
 		for _, r := range a.Put {
-			placed = append(placed, idOf(r)+" on "+r.(*argonv1.Machine).GetAssignment().GetServerId())
+			placed = append(placed, idOf(r)+" on "+r.(*catalogv1.Machine).GetAssignment().GetServerId())
 		}
 	}
 	if want := []string{"good on a"}; !slices.Equal(placed, want) {

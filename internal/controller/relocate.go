@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -15,7 +16,7 @@ import (
 
 // relocate moves a machine whose server no longer meets its requirements. It never restarts a guest
 // that is running.
-func (p *Planner) relocate(m *argonv1.Machine) {
+func (p *Planner) relocate(m *catalogv1.Machine) {
 	a := m.GetAssignment()
 	if !record.ToRun(m) || !record.Arrived(m) || a.GetMove() != nil || a.GetMigration() != nil || !placement.Alive(p.st, a.GetServerId()) {
 		return
@@ -33,7 +34,7 @@ func (p *Planner) relocate(m *argonv1.Machine) {
 }
 
 // migrateMisplaced live-migrates a machine to a server that has its labels.
-func (p *Planner) migrateMisplaced(m *argonv1.Machine, mismatch error) {
+func (p *Planner) migrateMisplaced(m *catalogv1.Machine, mismatch error) {
 	p.wait()
 	if p.moving(m.GetAssignment().GetServerId()) >= record.Parallel(nil) || workload.PendingCheckpoint(p.st, m) != nil {
 		return
@@ -54,7 +55,7 @@ func (p *Planner) migrateMisplaced(m *argonv1.Machine, mismatch error) {
 }
 
 // placeAgain requests a new assignment for a machine that failed to start, once it fits somewhere.
-func (p *Planner) placeAgain(m *argonv1.Machine, why string) {
+func (p *Planner) placeAgain(m *catalogv1.Machine, why string) {
 	if p.wait(); p.unplaceableReason(m) != "" {
 		return
 	}

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -10,7 +11,7 @@ import (
 // This file schedules scrubs.
 
 // scrub requests a scrub of a volume that is due for one. Volumes are scrubbed one at a time.
-func (p *Planner) scrub(v *argonv1.Volume) {
+func (p *Planner) scrub(v *catalogv1.Volume) {
 	if !p.scrubDue(v) {
 		return
 	}
@@ -27,7 +28,7 @@ func (p *Planner) scrub(v *argonv1.Volume) {
 
 // scrubDue reports whether a volume is due for a scrub. It also removes the volume from the scrub
 // queue.
-func (p *Planner) scrubDue(v *argonv1.Volume) bool {
+func (p *Planner) scrubDue(v *catalogv1.Volume) bool {
 	store, settings := p.driverOf(v), p.st.Cluster.GetSettings()
 	p.scrubQueue.Delete(v.GetMeta().GetId())
 	if settings.GetScrubOff() || v.GetEpoch() == 0 || !store.Capabilities().Scrub || record.ScrubPending(v) || !scrubbable(store, p.st, v) {
@@ -41,6 +42,6 @@ func (p *Planner) scrubDue(v *argonv1.Volume) bool {
 }
 
 // scrubbable reports whether the volume could be attached, which a scrub requires.
-func scrubbable(store driver.Driver, st *catalog.State, v *argonv1.Volume) bool {
+func scrubbable(store driver.Driver, st *catalog.State, v *catalogv1.Volume) bool {
 	return !v.GetRemoving() && store.Unavailable(st, v) == ""
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -31,7 +32,7 @@ func TestClusterShutdownSuspendsPlacement(t *testing.T) {
 			var moved []string
 			for _, a := range f.plan(0) {
 				for _, r := range a.Put {
-					if m, ok := r.(*argonv1.Machine); ok && (m.GetAssignment().GetServerId() == "c" || m.GetAssignment().GetMigration() != nil) {
+					if m, ok := r.(*catalogv1.Machine); ok && (m.GetAssignment().GetServerId() == "c" || m.GetAssignment().GetMigration() != nil) {
 						moved = append(moved, m.GetMeta().GetName())
 					}
 				}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -16,7 +17,7 @@ import (
 // planWith runs the planner at noon with every volume in the given store.
 func (f fixture) planWith(store driver.Driver) []Action {
 	p := NewPlanner()
-	p.driverOf = func(*argonv1.Volume) driver.Driver { return store }
+	p.driverOf = func(*catalogv1.Volume) driver.Driver { return store }
 	return p.Plan(f.Relink(), catalog.Changes{All: true}, noon, f.watched(noon).Observe(f.State, noon))
 }
 
@@ -48,7 +49,7 @@ func TestStoreWithoutReplicasDecidesWhenAMachineStarts(t *testing.T) {
 		if len(actions) != 1 {
 			t.Fatalf("outage %q: got %v, want one action", outage, actions)
 		}
-		m := actions[0].Put[0].(*argonv1.Machine)
+		m := actions[0].Put[0].(*catalogv1.Machine)
 		if placed := m.GetAssignment().GetServerId() != ""; placed != (outage == "") || !strings.Contains(m.GetStatus().GetReason(), outage) {
 			t.Errorf("outage %q: placed = %t with reason %q", outage, placed, m.GetStatus().GetReason())
 		}
@@ -61,7 +62,7 @@ func TestAppVolumeConflictsWithRemovalOfItsStore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	store := &argonv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}}
+	store := &catalogv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}}
 	if err := records.Stores.Create(ctx, store); err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -29,7 +30,7 @@ func (p *Planner) abandoned(run *argonv1.DaemonRun) bool {
 
 // dropAbandoned removes a volume's temporary snapshots if the daemon that created them has exited.
 // It also removes the volume itself if the daemon that was importing it has exited.
-func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
+func (p *Planner) dropAbandoned(v *catalogv1.Volume) []*argonv1.Event {
 	for _, s := range slices.Clone(v.GetSnapshots()) {
 		if !s.GetRemoving() && v.GetRollbackTo() != s.GetId() && (p.abandoned(s.GetTemporaryFor()) || p.backupsDoneWith(s)) {
 			dropSnapshot(v, s.GetId())
@@ -53,7 +54,7 @@ func (p *Planner) dropAbandoned(v *argonv1.Volume) []*argonv1.Event {
 
 // claimed reports whether an operator has used a half-imported volume or enabled its deletion
 // protection. Such a volume is not removed automatically.
-func (p *Planner) claimed(v *argonv1.Volume) bool {
+func (p *Planner) claimed(v *catalogv1.Volume) bool {
 	for range p.st.MachinesOf(v.GetMeta().GetId()) {
 		return true
 	}
@@ -76,7 +77,7 @@ func (p *Planner) backupsDoneWith(s *argonv1.Snapshot) bool {
 
 // dropBackupLeftovers removes the snapshots that ended backup jobs have taken of a share in CephFS, and
 // the share itself if its restore has failed. It reports whether it planned a change.
-func (p *Planner) dropBackupLeftovers(app *argonv1.App) bool {
+func (p *Planner) dropBackupLeftovers(app *catalogv1.App) bool {
 	next := proto.CloneOf(app)
 	for _, s := range next.GetSubvolume().GetSnapshots() {
 		s.Removing = s.GetRemoving() || p.backupJobEnded(s.GetBackupJobId())

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -40,10 +41,10 @@ func TestAbandonedTemporaryRecords(t *testing.T) {
 			protected := f.volume("protected", 1, "a:in")
 			protected.TemporaryFor, protected.Meta.DeletionProtection = run, true
 
-			changed := map[string]*argonv1.Volume{}
+			changed := map[string]*catalogv1.Volume{}
 			for _, a := range f.plan(c.absent) {
 				for _, r := range a.Put {
-					changed[r.(*argonv1.Volume).GetMeta().GetName()] = r.(*argonv1.Volume)
+					changed[r.(*catalogv1.Volume).GetMeta().GetName()] = r.(*catalogv1.Volume)
 				}
 			}
 			if !c.abandoned {

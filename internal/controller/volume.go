@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -13,7 +14,7 @@ import (
 
 // volume asks a volume's store to plan the volume's placement and snapshots, or finishes the
 // volume's removal.
-func (p *Planner) volume(v *argonv1.Volume) {
+func (p *Planner) volume(v *catalogv1.Volume) {
 	if p.volumeSettled(v) {
 		return
 	}
@@ -47,14 +48,14 @@ func (p *Planner) volume(v *argonv1.Volume) {
 // volumeSettled reports whether a volume clearly needs no action. This fast path matters after a
 // server is lost, when it applies to nearly all of that server's volumes. Without it, half of the
 // planning time would go to copying and comparing their records.
-func (p *Planner) volumeSettled(v *argonv1.Volume) bool {
+func (p *Planner) volumeSettled(v *catalogv1.Volume) bool {
 	return !v.GetRemoving() && v.GetTemporaryFor() == nil && v.GetBackupJobId() == "" && len(v.GetSnapshots()) == 0 &&
 		p.driverOf(v).Settled(p.pass(), v) && !p.scrubDue(v)
 }
 
 // status deletes a volume's status record once the volume is no longer attached. That record holds
 // the last report of the volume's primary.
-func (p *Planner) status(s *argonv1.VolumeStatus) {
+func (p *Planner) status(s *argonv1.PrimaryStatus) {
 	volumeID := p.subject.ID
 	if v := p.st.Volumes.Get(volumeID); v.GetAttachment() == nil {
 		p.act(Action{Why: "clear the status of a detached volume", ClearStatus: volumeID})
@@ -63,7 +64,7 @@ func (p *Planner) status(s *argonv1.VolumeStatus) {
 
 // detachFromLostServer clears a volume's attachment if its server is lost. It returns false while a
 // live server still has the volume attached.
-func (p *Planner) detachFromLostServer(v *argonv1.Volume) bool {
+func (p *Planner) detachFromLostServer(v *catalogv1.Volume) bool {
 	if a := v.GetAttachment(); a != nil {
 		if !p.lost(a.GetServerId()) {
 			return false
@@ -73,7 +74,7 @@ func (p *Planner) detachFromLostServer(v *argonv1.Volume) bool {
 	return true
 }
 
-func (p *Planner) deleteVolume(v *argonv1.Volume) {
+func (p *Planner) deleteVolume(v *catalogv1.Volume) {
 	p.ledger.DeleteVolume(v)
 	p.act(Action{
 		Why:    fmt.Sprintf("remove volume %s", v.GetMeta().GetName()),
@@ -95,7 +96,7 @@ func (s scheduler) LostPastGrace(serverID string) bool { return s.p.lostPastGrac
 
 func (s scheduler) Wait() { s.p.wait() }
 
-func (s scheduler) ChooseServers(v *argonv1.Volume, count int, stay []string) []string {
+func (s scheduler) ChooseServers(v *catalogv1.Volume, count int, stay []string) []string {
 	want := placement.AdditionalReplicas(s.p.st, v, count)
 	want.Stay = stay
 	found, _ := s.p.ledger.PlaceReplicas(want) // an error only explains why there are too few

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -14,20 +15,20 @@ func TestReplicas(t *testing.T) {
 	const short, long = time.Minute, time.Hour // the grace period is 10 minutes
 	tests := []struct {
 		name    string
-		cluster func() (fixture, *argonv1.Volume)
+		cluster func() (fixture, *catalogv1.Volume)
 		absent  time.Duration
 		want    []string // nil means no change
 	}{
 		{
 			name: "healthy",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				return f, f.volume("v", 2, "a:in", "b:in")
 			},
 		},
 		{
 			name: "server briefly lost: wait",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:in")
 			},
@@ -35,7 +36,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "server lost for long: add a replica and keep the old one",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:in")
 			},
@@ -44,7 +45,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "local volume on a lost server: no replacement",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				v := f.volume("v", 1, "b:in")
 				v.Store = argonv1.VolumeStore_VOLUME_STORE_LOCAL
@@ -54,7 +55,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "new replica in sync: remove the old one",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:out", "c:in")
 			},
@@ -63,7 +64,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "old replica returned first: remove the new one",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				return f, f.volume("v", 2, "a:in", "b:in", "c:out")
 			},
@@ -71,7 +72,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "surplus while detached: remove the newest in a shared zone",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				f.Servers.Get("a").Zone, f.Servers.Get("b").Zone, f.Servers.Get("c").Zone = "x", "x", "y"
 				return f, f.volume("v", 2, "a:in", "b:in", "c:in")
@@ -80,7 +81,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "surplus while attached: ask the primary to retire it",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:in", "b:in", "c:in")
 				v.Attachment, v.Clean = &argonv1.Attachment{ServerId: "a"}, false
@@ -90,7 +91,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "surplus after a crash: no change",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:in", "b:in", "c:in")
 				v.Clean = false
@@ -99,7 +100,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "no server available",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b").dead("b")
 				return f, f.volume("v", 2, "a:in", "b:out")
 			},
@@ -107,7 +108,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "created degraded: repaired when a server joins",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b")
 				return f, f.volume("v", 2, "a:in")
 			},
@@ -115,7 +116,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "created degraded, never attached",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b")
 				v := f.volume("v", 2, "a:new")
 				v.Epoch = 0
@@ -125,14 +126,14 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "nothing to copy from",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				return f, f.volume("v", 2, "a:out")
 			},
 		},
 		{
 			name: "image deleted before the replica was created",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
 				v := f.volume("v", 2, "a:new")
 				v.Epoch, v.Base = 0, &argonv1.Base{ImageId: "i"}
@@ -141,14 +142,14 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "no placement on a server that is still deleting a replica",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b")
 				return f, f.volume("v", 2, "a:in", "b:gone")
 			},
 		},
 		{
 			name: "a removed server's replica is forgotten and replaced",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "c")
 				return f, f.volume("v", 2, "a:in", "b:out")
 			},
@@ -156,14 +157,14 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "a removed server's replica was the only one in sync",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "c")
 				return f, f.volume("v", 1, "b:in", "a:out")
 			},
 		},
 		{
 			name: "removal: all are deleted",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b").dead("b")
 				v := f.volume("v", 2, "a:in", "b:in", "z:out")
 				v.Removing = true
@@ -173,7 +174,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "removal waits for the primary",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b")
 				v := f.volume("v", 2, "a:in", "b:in")
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "b"}
@@ -182,7 +183,7 @@ func TestReplicas(t *testing.T) {
 		},
 		{
 			name: "removal does not wait for a lost primary",
-			cluster: func() (fixture, *argonv1.Volume) {
+			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b").dead("b")
 				v := f.volume("v", 2, "a:in", "b:in")
 				v.Removing, v.Attachment = true, &argonv1.Attachment{ServerId: "b"}
@@ -209,7 +210,7 @@ func TestReplicas(t *testing.T) {
 			if len(actions) != 1 || len(actions[0].Put) != 1 {
 				t.Fatalf("planned %+v, want one change", actions)
 			}
-			next := actions[0].Put[0].(*argonv1.Volume)
+			next := actions[0].Put[0].(*catalogv1.Volume)
 			if got := show(next); !slices.Equal(got, tt.want) {
 				t.Errorf("replicas = %v, want %v", got, tt.want)
 			}
@@ -224,7 +225,7 @@ func TestReplicas(t *testing.T) {
 func TestVolumeIsRemovedOnceAllReplicasAre(t *testing.T) {
 	f := newFixture("a")
 	f.volume("v", 2).Removing = true
-	f.VolumeStatus.Put("v", &argonv1.VolumeStatus{VolumeId: "v"})
+	f.VolumeStatus.Put("v", &argonv1.PrimaryStatus{VolumeId: "v"})
 	actions := f.plan(time.Minute)
 	if len(actions) != 2 || len(actions[0].Delete) != 1 || actions[1].ClearStatus != "v" {
 		t.Errorf("planned %+v, want the record deleted and its status cleared", actions)
@@ -234,7 +235,7 @@ func TestVolumeIsRemovedOnceAllReplicasAre(t *testing.T) {
 func TestNewReplicasHaveNewIDs(t *testing.T) {
 	f := newFixture("a", "b", "c")
 	f.volume("v", 3, "a:in").NextReplicaId = 9
-	v := f.plan(time.Minute)[0].Put[0].(*argonv1.Volume)
+	v := f.plan(time.Minute)[0].Put[0].(*catalogv1.Volume)
 	if v.Replicas[1].GetId() != 9 || v.Replicas[2].GetId() != 10 || v.GetNextReplicaId() != 11 {
 		t.Errorf("ids %d, %d, next %d; want 9, 10, 11", v.Replicas[1].GetId(), v.Replicas[2].GetId(), v.GetNextReplicaId())
 	}
@@ -267,7 +268,7 @@ func TestPlanKeepsTheInSyncSet(t *testing.T) {
 		}
 		atRest := v.GetAttachment() == nil && (v.GetClean() || v.GetEpoch() == 0)
 		before := inSyncOf(v)
-		var next *argonv1.Volume
+		var next *catalogv1.Volume
 		for round := 0; ; round++ {
 			actions := f.plan(time.Hour)
 			if len(actions) == 0 {
@@ -276,7 +277,7 @@ func TestPlanKeepsTheInSyncSet(t *testing.T) {
 			if round > 20 {
 				t.Fatalf("planning does not converge: %+v", actions)
 			}
-			next = actions[0].Put[0].(*argonv1.Volume)
+			next = actions[0].Put[0].(*catalogv1.Volume)
 			f.Volumes.Put("v", next)
 		}
 		if next == nil {
@@ -299,7 +300,7 @@ func TestPlanKeepsTheInSyncSet(t *testing.T) {
 	})
 }
 
-func inSyncOf(v *argonv1.Volume) []uint32 {
+func inSyncOf(v *catalogv1.Volume) []uint32 {
 	var ids []uint32
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == inSync {
@@ -332,7 +333,7 @@ func TestImages(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			tt.f.Images.Put("i", &argonv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: tt.copies})
+			tt.f.Images.Put("i", &catalogv1.Image{Meta: meta("i"), SizeBytes: gib, Copies: tt.copies})
 			actions := tt.f.plan(max(tt.absent, time.Second))
 			if tt.want == nil {
 				if len(actions) > 0 {
@@ -344,7 +345,7 @@ func TestImages(t *testing.T) {
 				t.Fatalf("planned %+v, want one change", actions)
 			}
 			var got []string
-			for _, c := range actions[0].Put[0].(*argonv1.Image).GetCopies() {
+			for _, c := range actions[0].Put[0].(*catalogv1.Image).GetCopies() {
 				got = append(got, c.GetServerId())
 			}
 			if !slices.Equal(got, tt.want) {

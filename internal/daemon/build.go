@@ -13,6 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/app"
@@ -301,7 +302,7 @@ func (s *server) candidate() leadership.Candidate {
 
 func (s *server) newMeter(m *components, volumes *metrics.Volumes) *meter.Meter {
 	domains, _ := s.xen.(hypervisor.Accountant)
-	guestMemory := func(of *argonv1.Machine) uint64 { return m.agent.MemoryInUse(of) }
+	guestMemory := func(of *catalogv1.Machine) uint64 { return m.agent.MemoryInUse(of) }
 	return meter.New(m.serverID, s.guests, domains, m.view.State, volumes, guestMemory)
 }
 

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -162,15 +163,18 @@ func TestServerWithPartialCatalog(t *testing.T) {
 	last := c.join()
 
 	for _, name := range []string{"here", "there"} {
-		callUntil(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 1 << 20, Replicas: 2}, anyResponse)
+		callUntil(t, last.Resources.CreateResource, client.CreateRequest(&argonv1.Volume{
+			Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 2},
+		}), anyResponse)
 	}
 	for name, on := range map[string]string{"here": "s4", "there": "s1"} {
-		callUntil(t, last.Machines.CreateMachine, &argonv1.CreateMachineRequest{
-			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, MemoryBytes: 64 << 20},
-		}, anyResponse)
+		callUntil(t, last.Resources.CreateResource, client.CreateRequest(&argonv1.Machine{
+			Meta: &argonv1.Meta{Name: name},
+			Spec: &argonv1.MachineSpec{On: on, VolumeIds: []string{name}, MemoryBytes: 64 << 20},
+		}), anyResponse)
 	}
-	callUntil(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "here"}, runningOn("s4"))
-	callUntil(t, last.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "there"}, runningOn("s1"))
+	callUntil(t, last.Resources.GetResource, &argonv1.GetResourceRequest{Kind: "machine", Name: "here"}, runningOn("s4"))
+	callUntil(t, last.Resources.GetResource, &argonv1.GetResourceRequest{Kind: "machine", Name: "there"}, runningOn("s1"))
 	if len(last.guests.Guests()) != 1 {
 		t.Errorf("fourth server runs %d guests, want 1", len(last.guests.Guests()))
 	}
@@ -179,15 +183,19 @@ func TestServerWithPartialCatalog(t *testing.T) {
 		t.Errorf("status reports server %s and %d machines", status.GetServer().GetMeta().GetName(), status.GetMachinesTotal())
 	}
 	for i := range 6 {
-		callUntil(t, last.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: fmt.Sprint("v", i), SizeBytes: 1 << 20, Replicas: 1}, anyResponse)
+		callUntil(t, last.Resources.CreateResource, client.CreateRequest(&argonv1.Volume{
+			Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)},
+			Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 1},
+		}), anyResponse)
 	}
 	// own queries server s and returns the names of the volumes that are relevant to the fourth
 	// server.
 	own := func(s *realServer) (names []string) {
-		all := callUntil(t, s.Volumes.ListVolumes, &argonv1.ListVolumesRequest{}, anyResponse).GetVolumes()
-		for _, v := range all {
-			name := v.GetVolume().GetMeta().GetName()
-			if name == "here" || slices.ContainsFunc(v.GetVolume().GetReplicas(), func(r *argonv1.Replica) bool {
+		all := callUntil(t, s.Resources.ListResources, &argonv1.ListResourcesRequest{Kind: "volume"}, anyResponse).GetResources()
+		for _, r := range all {
+			v := r.GetVolume()
+			name := v.GetMeta().GetName()
+			if name == "here" || slices.ContainsFunc(v.GetStatus().GetReplicas(), func(r *argonv1.Replica) bool {
 				return r.GetServerId() == status.GetServer().GetMeta().GetId()
 			}) {
 				names = append(names, name)
@@ -215,17 +223,17 @@ func TestServerWithPartialCatalog(t *testing.T) {
 	}
 
 	last.stop()
-	callUntil(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: "here"}, func(r *argonv1.GetMachineResponse) bool {
-		return runningOn("")(r) && r.GetMachine().GetServerName() != "s4"
+	callUntil(t, first.Resources.GetResource, &argonv1.GetResourceRequest{Kind: "machine", Name: "here"}, func(r *argonv1.GetResourceResponse) bool {
+		return runningOn("")(r) && r.GetResource().GetMachine().GetStatus().GetServerName() != "s4"
 	})
 }
 
 // runningOn returns a predicate that reports whether a machine is running on the named server, or
 // on any server if on is empty.
-func runningOn(on string) func(*argonv1.GetMachineResponse) bool {
-	return func(r *argonv1.GetMachineResponse) bool {
-		m := r.GetMachine().GetMachine()
-		return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && (on == "" || r.GetMachine().GetServerName() == on)
+func runningOn(on string) func(*argonv1.GetResourceResponse) bool {
+	return func(r *argonv1.GetResourceResponse) bool {
+		m := r.GetResource().GetMachine()
+		return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && (on == "" || r.GetResource().GetMachine().GetStatus().GetServerName() == on)
 	}
 }
 
@@ -248,11 +256,14 @@ func TestRelay(t *testing.T) {
 	follower, on := c.servers[at], fmt.Sprint("s", at+1)
 	run := func(name string) {
 		t.Helper()
-		callUntil(t, first.Volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 1 << 20, Replicas: 1}, anyResponse)
-		callUntil(t, first.Machines.CreateMachine, &argonv1.CreateMachineRequest{
-			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, MemoryBytes: 64 << 20},
-		}, anyResponse)
-		callUntil(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: name}, runningOn(on))
+		callUntil(t, first.Resources.CreateResource, client.CreateRequest(&argonv1.Volume{
+			Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 1},
+		}), anyResponse)
+		callUntil(t, first.Resources.CreateResource, client.CreateRequest(&argonv1.Machine{
+			Meta: &argonv1.Meta{Name: name},
+			Spec: &argonv1.MachineSpec{On: on, VolumeIds: []string{name}, MemoryBytes: 64 << 20},
+		}), anyResponse)
+		callUntil(t, first.Resources.GetResource, &argonv1.GetResourceRequest{Kind: "machine", Name: name}, runningOn(on))
 	}
 	run("before")
 	guest := follower.guests.Guests()[0]
@@ -290,7 +301,7 @@ func volumesKnown(t *testing.T, s *realServer) []string {
 	must(t, stream.Err())
 	var names []string
 	for line := range bytes.Lines(records) {
-		v := &argonv1.Volume{}
+		v := &catalogv1.Volume{}
 		must(t, protojson.Unmarshal(line, v))
 		names = append(names, v.GetMeta().GetName())
 	}

@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/client"
 )
 
 // One machine makes every leader panic, and another makes every leader hang. Both are quarantined
@@ -23,14 +24,15 @@ func TestFailoverDespiteBadRecords(t *testing.T) {
 	doomed := c.join(argonv1.Role_ROLE_COMPUTE)
 	create := func(name, on string) {
 		disk := name + "-disk"
-		volume := &argonv1.CreateVolumeRequest{Name: disk, SizeBytes: 1 << 20, Replicas: 1}
-		callUntil(t, first.Volumes.CreateVolume, volume, anyResponse)
-		callUntil(t, first.Machines.CreateMachine, &argonv1.CreateMachineRequest{
-			Name: name, On: on, Spec: &argonv1.MachineSpec{VolumeIds: []string{disk}, MemoryBytes: 64 << 20},
-		}, anyResponse)
+		volume := &argonv1.Volume{Meta: &argonv1.Meta{Name: disk}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 1}}
+		callUntil(t, first.Resources.CreateResource, client.CreateRequest(volume), anyResponse)
+		callUntil(t, first.Resources.CreateResource, client.CreateRequest(&argonv1.Machine{
+			Meta: &argonv1.Meta{Name: name},
+			Spec: &argonv1.MachineSpec{On: on, VolumeIds: []string{disk}, MemoryBytes: 64 << 20},
+		}), anyResponse)
 	}
-	await := func(name string, wanted func(*argonv1.GetMachineResponse) bool) {
-		callUntil(t, first.Machines.GetMachine, &argonv1.GetMachineRequest{Name: name}, wanted)
+	await := func(name string, wanted func(*argonv1.GetResourceResponse) bool) {
+		callUntil(t, first.Resources.GetResource, &argonv1.GetResourceRequest{Kind: "machine", Name: name}, wanted)
 	}
 	var notified atomic.Bool
 	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -59,18 +61,18 @@ func TestFailoverDespiteBadRecords(t *testing.T) {
 		}) {
 			t.Fatalf("the warnings %q do not mention machine %s", warnings, name)
 		}
-		await(name, func(r *argonv1.GetMachineResponse) bool {
-			return strings.Contains(r.GetMachine().GetMachine().GetStatus().GetReason(), cause)
+		await(name, func(r *argonv1.GetResourceResponse) bool {
+			return strings.Contains(r.GetResource().GetMachine().GetStatus().GetReason(), cause)
 		})
 	}
-	await("hangs", func(*argonv1.GetMachineResponse) bool { return notified.Load() })
+	await("hangs", func(*argonv1.GetResourceResponse) bool { return notified.Load() })
 	if n := first.exits.Load(); n != 1 {
 		t.Errorf("the leader's daemon was restarted %d times, want 1", n)
 	}
 
 	// A removal ends the quarantine long before the backoff does.
 	c.faults.Clear()
-	callUntil(t, first.Machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "hangs", Force: true}, anyResponse)
+	callUntil(t, first.Resources.DeleteResource, &argonv1.DeleteResourceRequest{Kind: "machine", Name: "hangs", Force: true}, anyResponse)
 	callUntil(t, first.Cluster.Status, &argonv1.StatusRequest{}, func(r *argonv1.StatusResponse) bool {
 		return r.GetMachinesTotal() == 2
 	})

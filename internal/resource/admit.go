@@ -24,9 +24,9 @@ import (
 // restrict marks a machine or an app that is created by a caller who is not a cluster admin.
 func restrict(r catalog.Record) {
 	switch r := r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		r.Restricted = true
-	case *argonv1.App:
+	case *catalogv1.App:
 		r.Restricted = true
 	}
 }
@@ -34,11 +34,11 @@ func restrict(r catalog.Record) {
 // recordGrants updates the required grants of a machine or an app whose spec changes.
 func recordGrants(st *catalog.State, r catalog.Record, admin bool) {
 	switch r := r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		if old := st.Machines.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
 			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
 		}
-	case *argonv1.App:
+	case *catalogv1.App:
 		if old := st.Apps.Get(r.GetMeta().GetId()); !proto.Equal(old.GetSpec(), r.GetSpec()) {
 			r.RequiredGrants = tenancy.RequiredGrants(st, old, r, admin)
 		}
@@ -115,7 +115,7 @@ func isStored(project *catalogv1.Project) bool { return project.GetMeta().GetRev
 // AdmitAutomatic checks a transaction in which the controller changes the spec of app. No cluster admin
 // has approved the change, so the app may keep its current privileges but gains only what a project
 // member could request.
-func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, app *argonv1.App) error {
+func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, app *catalogv1.App) error {
 	old, is := st.Apps.Get(app.GetMeta().GetId()), Object{catalog.KindApp, app.GetMeta().GetName()}
 	project := st.ProjectByKey(st.Project())
 	if isStored(project) {
@@ -193,8 +193,8 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 
 // admitUUID keeps system UUIDs unique in a project.
 func admitUUID(next *catalog.State, txn *catalog.Txn, w catalog.Write) error {
-	m, isMachine := w.New.(*argonv1.Machine)
-	old, _ := w.Old.(*argonv1.Machine)
+	m, isMachine := w.New.(*catalogv1.Machine)
+	old, _ := w.Old.(*catalogv1.Machine)
 	switch {
 	case !isMachine || w.Deleted || record.SystemUUID(m) == record.SystemUUID(old):
 		return nil
@@ -210,7 +210,7 @@ func admitUUID(next *catalog.State, txn *catalog.Txn, w catalog.Write) error {
 }
 
 // MachineWithUUID returns the machine in the selected project that has a system UUID, or nil.
-func MachineWithUUID(st *catalog.State, uuid, exceptID string) *argonv1.Machine {
+func MachineWithUUID(st *catalog.State, uuid, exceptID string) *catalogv1.Machine {
 	for m := range st.Machines.InProject() {
 		if m.GetMeta().GetId() != exceptID && strings.EqualFold(record.SystemUUID(m), uuid) {
 			return m
@@ -262,7 +262,7 @@ func checkHostAccess(st *catalog.State, project *catalogv1.Project, w catalog.Wr
 func checkGrants(st *catalog.State, project *catalogv1.Project, is Object, w catalog.Write) error {
 	had := tenancy.NeedsOf(st, w.Old)
 	var required []argonv1.HostAccess
-	if m, ok := w.New.(*argonv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*argonv1.Machine)) {
+	if m, ok := w.New.(*catalogv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*catalogv1.Machine)) {
 		required = m.GetRequiredGrants()
 	}
 	for _, need := range tenancy.NeedsOf(st, w.New) {

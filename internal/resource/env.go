@@ -157,12 +157,12 @@ type Volumes interface {
 	// workload. If the volume is in use, the error names what is using it.
 	Connect(ctx context.Context, volumeID string) (Connection, error)
 	// Inspect queries the state of a replica on any server.
-	Inspect(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) (ReplicaState, error)
+	Inspect(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica) (ReplicaState, error)
 	// OpenSnapshot opens a snapshot in a replica on this server.
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 	// OpenExternalSnapshot opens a snapshot in a Ceph store until ctx is done. The view reports the
 	// changes since base, or all data if base is nil.
-	OpenExternalSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, base *argonv1.Snapshot) (ExternalSnapshotView, error)
+	OpenExternalSnapshot(ctx context.Context, v *catalogv1.Volume, snapshot, base *argonv1.Snapshot) (ExternalSnapshotView, error)
 }
 
 // ExternalSnapshotView provides access to a snapshot in a Ceph store.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
@@ -14,7 +15,7 @@ import (
 )
 
 // CallMachineServer forwards a call to the server that the machine is assigned to.
-func (env *Env) CallMachineServer(ctx context.Context, m *argonv1.Machine, call func(context.Context, peer.Machines) error) error {
+func (env *Env) CallMachineServer(ctx context.Context, m *catalogv1.Machine, call func(context.Context, peer.Machines) error) error {
 	machines, err := env.Peers.Machines(m.GetAssignment().GetServerId())
 	if err != nil {
 		return err
@@ -106,7 +107,7 @@ func ProxyStream[Req, Res any](
 
 // GuestError returns the error for a failure to access a guest on this server. The argument named
 // "what" describes the part of the guest that was accessed.
-func (env *Env) GuestError(m *argonv1.Machine, what string, err error) error {
+func (env *Env) GuestError(m *catalogv1.Machine, what string, err error) error {
 	name := m.GetMeta().GetName()
 	if errors.Is(err, fs.ErrNotExist) {
 		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s",

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -13,7 +14,7 @@ import (
 // CheckFenced returns an error if m may still be running on a server that has no lease, because that
 // server would not see the requested change. The action argument describes the change, such as
 // "stop machine web". m may be nil.
-func CheckFenced(st *catalog.State, m *argonv1.Machine, action string) error {
+func CheckFenced(st *catalog.State, m *catalogv1.Machine, action string) error {
 	if hold := workload.HoldOf(st, m); hold.MayRun() {
 		return mayRunError(st, hold.ServerID(m), action, hold.Explain(st, m))
 	}
@@ -28,7 +29,7 @@ func CheckFenced(st *catalog.State, m *argonv1.Machine, action string) error {
 // CheckStoppable is like CheckFenced, for a request to stop or remove m. The controller carries out
 // such a request safely, so it is refused only once the controller has put the hold in the machine's
 // status or has reassigned the machine, and not while a lease is merely late.
-func CheckStoppable(st *catalog.State, m *argonv1.Machine, action string) error {
+func CheckStoppable(st *catalog.State, m *catalogv1.Machine, action string) error {
 	hold := workload.HoldOf(st, m)
 	if !hold.MayRun() || hold != workload.HoldFormer && !strings.HasPrefix(m.GetStatus().GetReason(), hold.Explain(st, m)) {
 		return nil

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -42,12 +43,12 @@ func ServerName(st *catalog.State, id string) string {
 }
 
 // IsVolumeOn reports whether a server has a replica of a volume, or has it attached.
-func IsVolumeOn(v *argonv1.Volume, serverID string) bool {
+func IsVolumeOn(v *catalogv1.Volume, serverID string) bool {
 	return v.GetAttachment().GetServerId() == serverID ||
 		slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == serverID })
 }
 
-func NamesOf(volumes []*argonv1.Volume) []string {
+func NamesOf(volumes []*catalogv1.Volume) []string {
 	names := make([]string, len(volumes))
 	for i, v := range volumes {
 		names[i] = v.GetMeta().GetName()
@@ -57,7 +58,7 @@ func NamesOf(volumes []*argonv1.Volume) []string {
 
 // IsConnected reports whether the volume is attached on a live server for direct access by an API
 // client rather than by a machine.
-func IsConnected(st *catalog.State, v *argonv1.Volume) bool {
+func IsConnected(st *catalog.State, v *catalogv1.Volume) bool {
 	a := v.GetAttachment()
 	return a.GetConnected() && placement.Alive(st, a.GetServerId())
 }

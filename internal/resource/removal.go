@@ -6,7 +6,9 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // This file implements two safety checks for removals. The first enforces deletion protection. The
@@ -53,4 +55,17 @@ func CheckLosses(subject Object, req removalRequest, losses []string) error {
 	return NewError(&argonv1.ErrorDetail{Reason: ReasonWouldLoseData, Kind: subject.Kind, Name: subject.Name, Losses: losses},
 		fmt.Errorf("removing %s would also destroy %s, and the request does not confirm that data loss",
 			subject, english.WordSeries(named, "and")))
+}
+
+// IsDeleting reports whether a record remains only for its cleanup. r may be nil.
+func IsDeleting(r schema.Object) bool {
+	switch r := r.(type) {
+	case *catalogv1.Machine:
+		return r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED
+	case *catalogv1.App:
+		return r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED
+	case interface{ GetRemoving() bool }:
+		return r.GetRemoving()
+	}
+	return r != nil && r.GetMeta().GetDeleting()
 }

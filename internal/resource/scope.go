@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -54,23 +55,25 @@ func (s Scope) Confined() bool { return s.ConfinedTo != "" }
 
 // HasMachine reports whether the caller may see the machine. A confined server may see only the
 // machines that are placed on it or are migrating to it.
-func (s Scope) HasMachine(m *argonv1.Machine) bool {
+func (s Scope) HasMachine(m *catalogv1.Machine) bool {
 	a := m.GetAssignment()
 	return !s.Confined() || a.GetServerId() == s.ConfinedTo || a.GetMigration().GetToServerId() == s.ConfinedTo
 }
 
 // HasVolume reports whether the caller may see the volume. A confined server may see only the
 // volumes that it has attached or stores a replica of.
-func (s Scope) HasVolume(v *argonv1.Volume) bool { return !s.Confined() || IsVolumeOn(v, s.ConfinedTo) }
+func (s Scope) HasVolume(v *catalogv1.Volume) bool {
+	return !s.Confined() || IsVolumeOn(v, s.ConfinedTo)
+}
 
 // hasImage reports whether the caller is allowed to see the image. A confined server is allowed to
 // see an image only if the server is assigned to store a copy, or needs the image for a workload.
-func (s Scope) hasImage(i *argonv1.Image) bool {
+func (s Scope) hasImage(i *catalogv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true
 	}
 	machines := slices.AppendSeq(slices.Collect(s.State.MachinesOn(s.ConfinedTo)), s.State.MachinesLastOn(s.ConfinedTo))
-	return i != nil && slices.ContainsFunc(machines, func(m *argonv1.Machine) bool {
+	return i != nil && slices.ContainsFunc(machines, func(m *catalogv1.Machine) bool {
 		return slices.Contains(s.State.ImagesToRun(m), i.GetMeta().GetId())
 	})
 }
@@ -156,20 +159,6 @@ func (s Scope) RedactStatus(res *argonv1.StatusResponse) {
 	}
 }
 
-// RedactStores reduces stores to what a tenant needs to choose one.
-func (s Scope) RedactStores(stores ...*argonv1.StoreView) {
-	if !s.Tenant {
-		return
-	}
-	for _, v := range stores {
-		store := v.GetStore()
-		replace(v, &argonv1.StoreView{IsDefault: v.GetIsDefault(), Spec: &argonv1.StoreSpec{Type: store.GetType()}, Store: &argonv1.Store{
-			Meta: &argonv1.Meta{Id: store.GetMeta().GetId(), Name: store.GetMeta().GetName()},
-			Type: store.GetType(), Status: &argonv1.StoreStatus{Health: store.GetStatus().GetHealth()},
-		}})
-	}
-}
-
 // tenantServer returns the fields of a server that a tenant needs to reach the API and to place
 // workloads. It copies the allowed fields, so that a new field is hidden by default.
 func tenantServer(s *argonv1.Server) *argonv1.Server {
@@ -201,7 +190,7 @@ func countProject(res *argonv1.StatusResponse, st *catalog.State) {
 }
 
 // CountWorkloads adds machines and app instances to the totals in res.
-func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State, workloads iter.Seq[*argonv1.Machine]) {
+func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State, workloads iter.Seq[*catalogv1.Machine]) {
 	for m := range workloads {
 		if record.ServesShare(m.GetSpec()) {
 			continue

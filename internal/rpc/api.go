@@ -61,7 +61,7 @@ type API struct {
 func New(local Local, log *slog.Logger) *API {
 	return &API{
 		local: local, log: log, freezer: volumes.NewFreezer(), compose: compose.NewUploads(),
-		recorder: tasks.NewRecorder(permissionOf),
+		recorder: tasks.NewRecorder(permissionOfTask),
 	}
 }
 

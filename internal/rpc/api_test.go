@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -237,7 +238,7 @@ func (w *fixture) agents() {
 
 func (w *fixture) agentsPass(ctx context.Context, st *catalog.State) {
 	for id, v := range st.Volumes.All() {
-		_, _ = w.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		_, _ = w.store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 			before := proto.CloneOf(v)
 			reconcileVolume(v)
 			if proto.Equal(before, v) {
@@ -249,6 +250,11 @@ func (w *fixture) agentsPass(ctx context.Context, st *catalog.State) {
 			_ = w.store.Volumes.Delete(ctx, v)
 		}
 	}
+	for app := range st.Apps.Values() {
+		if resource.IsDeleting(app) && len(slices.Collect(st.InstancesOf(app.GetMeta().GetId()))) == 0 {
+			_ = w.store.Apps.Delete(ctx, app)
+		}
+	}
 	for m := range st.Machines.Values() {
 		if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			_ = w.store.Machines.Delete(ctx, m)
@@ -258,7 +264,7 @@ func (w *fixture) agentsPass(ctx context.Context, st *catalog.State) {
 
 // reconcileVolume applies a volume's desired state, as the primary and the agents would. It does
 // not complete scrubs or detaches, in order to simulate that they are slow.
-func reconcileVolume(v *argonv1.Volume) {
+func reconcileVolume(v *catalogv1.Volume) {
 	var all []uint32
 	for _, r := range v.GetReplicas() {
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING {
@@ -334,11 +340,11 @@ func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (resource.Conn
 	return fakeConnection{f.closed, f.disks[volumeID]}, nil
 }
 
-func (f *fakeVolumes) Inspect(context.Context, *argonv1.Volume, *argonv1.Replica) (resource.ReplicaState, error) {
+func (f *fakeVolumes) Inspect(context.Context, *catalogv1.Volume, *argonv1.Replica) (resource.ReplicaState, error) {
 	return f.facts, f.err
 }
 
-func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *argonv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (resource.ExternalSnapshotView, error) {
+func (f *fakeVolumes) OpenExternalSnapshot(context.Context, *catalogv1.Volume, *argonv1.Snapshot, *argonv1.Snapshot) (resource.ExternalSnapshotView, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -465,9 +471,9 @@ func TestUnconfigured(t *testing.T) {
 		t.Errorf("status: %v, %v", res, err)
 	}
 	const substr = "[CREATE cluster] [JOIN cluster]"
-	_, err = call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
+	_, err = client.List[*argonv1.Machine](t.Context(), w.client, "", nil)
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: resource.MiB})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	wantError(t, err, connect.CodeFailedPrecondition, substr)
 	stream := opened(w.images.ImportImage(t.Context()))
 	_ = stream.Send(&argonv1.ImportImageRequest{})
@@ -482,50 +488,53 @@ func TestUnconfigured(t *testing.T) {
 func TestVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * resource.MiB})
+	res, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: 10 * resource.MiB}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v := res.GetVolume(); v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(v.GetVolume().GetReplicas()) != 2 || len(res.GetWarnings()) > 0 {
+	if v := res.GetResource().GetVolume(); v.GetStatus().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(v.GetStatus().GetReplicas()) != 2 || len(res.GetWarnings()) > 0 {
 		t.Errorf("got %v", res)
 	}
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 10 * resource.MiB})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: 10 * resource.MiB}})
 	wantError(t, err, connect.CodeAlreadyExists, "data")
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: 10 * resource.MiB, Replicas: 4})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{SizeBytes: 10 * resource.MiB, Replicas: 4}})
 	wantError(t, err, connect.CodeInvalidArgument, "invalid replica count 4")
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "none"})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{Image: "none"}})
 	wantError(t, err, connect.CodeNotFound, "none")
-	thin, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "thin", SizeBytes: 1 << 40})
+	thin, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "thin"}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 40}})
 	if err != nil || len(thin.GetWarnings()) != 1 || !strings.Contains(thin.GetWarnings()[0], "can grow to 1.0 TiB") {
 		t.Errorf("volume larger than the disks: %v, %v", thin, err)
 	}
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "large", SizeBytes: 17 << 40})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "large"}, Spec: &argonv1.VolumeSpec{SizeBytes: 17 << 40}})
 	wantError(t, err, connect.CodeResourceExhausted, "file system")
-	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "thin", SizeBytes: 17 << 40})
+	_, err = client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "thin", Spec: &argonv1.VolumeSpec{SizeBytes: 17 << 40}})
 	wantError(t, err, connect.CodeFailedPrecondition, "file system")
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "thin"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "thin"})
 	w.must(err)
 
-	degraded, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "three", SizeBytes: resource.MiB, Replicas: 3})
-	if err != nil || len(degraded.GetWarnings()) != 1 || degraded.GetVolume().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED {
+	degraded, err := w.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "three"},
+		Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB, Replicas: 3},
+	})
+	if err != nil || len(degraded.GetWarnings()) != 1 || degraded.GetResource().GetVolume().GetStatus().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED {
 		t.Errorf("with too few servers: %v, %v", degraded, err)
 	}
-	list, err := call(t, w.volumes.ListVolumes, &argonv1.ListVolumesRequest{})
-	if err != nil || len(list.GetVolumes()) != 2 || list.GetVolumes()[0].GetVolume().GetMeta().GetName() != "data" {
+	list, err := client.List[*argonv1.Volume](t.Context(), w.client, "", nil)
+	if err != nil || len(list) != 2 || list[0].GetMeta().GetName() != "data" {
 		t.Errorf("list: %v, %v", list, err)
 	}
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "data"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "data"})
 	wantError(t, err, 0, "")
-	_, err = call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "data"})
+	_, err = client.Get[*argonv1.Volume](t.Context(), w.client, "data")
 	wantError(t, err, connect.CodeNotFound, "data")
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "data"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "data"})
 	wantError(t, err, connect.CodeNotFound, "data")
 }
 
 func TestConnect(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
 	fake := &fakeVolumes{closed: make(chan struct{})}
 	w.env.Volumes = fake
@@ -548,17 +557,17 @@ func TestConnect(t *testing.T) {
 func TestPromote(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
 	fake := &fakeVolumes{facts: resource.ReplicaState{Incarnation: 9, Sealed: 41, Complete: true}}
 	w.env.Volumes = fake
 	res, err := call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})
 	w.must(err)
-	v := res.GetVolume().GetVolume()
-	if v.GetEpoch() != 42 || v.GetAttachment() != nil {
-		t.Errorf("epoch %d, attached %v", v.GetEpoch(), v.GetAttachment())
+	v := res.GetVolume()
+	if v.GetStatus().GetEpoch() != 42 || v.GetStatus().GetAttachment() != nil {
+		t.Errorf("epoch %d, attached %v", v.GetStatus().GetEpoch(), v.GetStatus().GetAttachment())
 	}
-	for _, r := range v.GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		if want := r.GetServerId() == "B"; (r.GetState() == resourcetest.InSync) != want || want && r.GetIncarnation() != 9 {
 			t.Errorf("replica %v", r)
 		}

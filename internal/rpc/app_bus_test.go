@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 )
 
 // A bus requires only a name. Resubmitting the spec with its defaults filled in is accepted and
@@ -12,15 +13,15 @@ import (
 func TestBusDefaults(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
-	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
+	made, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "default"}, Spec: busSpec(nil)})
 	w.must(err)
-	s := made.GetApp().GetApp().GetSpec()
+	s := made.GetResource().GetApp().GetSpec()
 	if v := s.GetVolumes(); !s.GetSingleton() || len(v) != 1 || v[0].GetName() != "bus-default" || v[0].GetSizeBytes() != 10<<30 || len(s.GetTemplate().GetNetworks()) > 0 {
 		t.Errorf("spec = %v", s)
 	}
-	again, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: s})
+	again, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "default", Fields: client.WholeSpec(), Spec: s})
 	w.must(err)
-	if n := again.GetApp().GetApp().GetRevision(); n != 1 {
+	if n := again.GetResource().GetApp().GetStatus().GetRevision(); n != 1 {
 		t.Errorf("revision after resubmitting the same spec = %d, want 1", n)
 	}
 }
@@ -47,7 +48,7 @@ func TestInvalidBus(t *testing.T) {
 			s.Template.Container = &argonv1.Container{ImageId: "app", MessagingGroup: "A b"}
 		},
 	} {
-		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "b", Spec: busSpec(change)})
+		_, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "b"}, Spec: busSpec(change)})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
@@ -59,12 +60,12 @@ func TestCreateBus(t *testing.T) {
 	withKeys(w)
 	res, err := call(t, w.apps.CreateBus, &argonv1.CreateBusRequest{})
 	w.must(err)
-	if app := res.GetApp().GetApp(); app.GetMeta().GetName() != "default" || !app.GetSpec().GetTemplate().GetContainer().GetBus() {
+	if app := res.GetApp(); app.GetMeta().GetName() != "default" || !app.GetSpec().GetTemplate().GetContainer().GetBus() {
 		t.Errorf("default bus = %v", app)
 	}
 	res, err = call(t, w.apps.CreateBus, &argonv1.CreateBusRequest{Name: "orders", SizeBytes: 2 << 30, LimitBytes: 1 << 30, Replicas: 1, MemoryBytes: 512 << 20})
 	w.must(err)
-	spec := res.GetApp().GetApp().GetSpec()
+	spec := res.GetApp().GetSpec()
 	if v, m := spec.GetVolumes()[0], spec.GetTemplate(); v.GetSizeBytes() != 2<<30 || v.GetReplicas() != 1 || m.GetMemoryBytes() != 512<<20 ||
 		strings.Join(m.GetContainer().GetArguments(), " ") != "--limit=1024MiB" {
 		t.Errorf("spec = %v", spec)

@@ -5,6 +5,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
@@ -15,8 +16,8 @@ import (
 func TestConfinedServerActsOnlyForItsInstances(t *testing.T) {
 	w := confinedFixture(t)
 	for id, server := range map[string]string{"own": "B", "foreign": "A"} {
-		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: id}, Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Kind: record.KindContainer, Assignment: &catalogv1.Assignment{ServerId: server}, InstanceOf: &argonv1.InstanceOf{AppId: id, App: id},
 		}))
 	}
 	w.must(w.view.Sync(t.Context()))

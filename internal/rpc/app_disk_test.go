@@ -5,6 +5,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -15,7 +16,7 @@ import (
 func TestAppDisk(t *testing.T) {
 	w := newFixture(t)
 	for name, format := range map[string]image.Format{"app-disk": image.AppDisk, "debian": image.QCOW2, "app": image.App} {
-		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
+		w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{
 			Meta: &argonv1.Meta{Id: name, Name: name}, SourceFormat: string(format), SizeBytes: resource.MiB,
 			Copies: []*argonv1.ImageCopy{{ServerId: "GONE", Ready: true}},
 		}))
@@ -24,7 +25,7 @@ func TestAppDisk(t *testing.T) {
 		"the app and its kernel need at least 128 MiB": {MemoryBytes: 64 * resource.MiB},
 		"boots only with BIOS":                         {Firmware: argonv1.Firmware_FIRMWARE_UEFI},
 	} {
-		_, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "app-disk", Spec: spec})
+		_, err := w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Spec: merged(spec, &argonv1.MachineSpec{Image: "app-disk"})})
 		wantError(t, err, connect.CodeInvalidArgument, says)
 	}
 	for url, want := range map[string]struct {

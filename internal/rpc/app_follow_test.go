@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -36,12 +37,12 @@ func TestFollowInstanceLogs(t *testing.T) {
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
 	w.env.Instances = loggingInstances{at: "a"}
 	w.setPeers(onePeer{"B", b.listener})
-	app := &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
+	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
 	w.must(w.store.Apps.Create(t.Context(), app))
-	instanceOn := func(id, server string, number uint32) *argonv1.Machine {
-		return &argonv1.Machine{
+	instanceOn := func(id, server string, number uint32) *catalogv1.Machine {
+		return &catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: "web-" + id}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{},
-			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number}, Assignment: &argonv1.Assignment{ServerId: server, Epoch: 1},
+			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number}, Assignment: &catalogv1.Assignment{ServerId: server, Epoch: 1},
 		}
 	}
 	w.must(w.store.Machines.Create(t.Context(), instanceOn("1", "A", 1)))
@@ -55,7 +56,7 @@ func TestFollowInstanceLogs(t *testing.T) {
 		}
 	}
 	expectLine(1, "on a")
-	_, err = w.store.Machines.Update(t.Context(), "1", func(m *argonv1.Machine) error {
+	_, err = w.store.Machines.Update(t.Context(), "1", func(m *catalogv1.Machine) error {
 		m.Assignment.ServerId, m.Assignment.Epoch = "B", 2
 		return nil
 	})
@@ -66,7 +67,7 @@ func TestFollowInstanceLogs(t *testing.T) {
 	for m := range w.view.State().Machines.Values() {
 		w.must(w.store.Machines.Delete(t.Context(), m))
 	}
-	_, err = w.store.Apps.Update(t.Context(), "G", func(app *argonv1.App) error {
+	_, err = w.store.Apps.Update(t.Context(), "G", func(app *catalogv1.App) error {
 		app.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED
 		return nil
 	})

@@ -4,7 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 )
 
 func TestMessagingGroupNeedsConsent(t *testing.T) {
@@ -15,27 +17,27 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 	}
 	create := func(name string, s *argonv1.AppSpec) func() error {
 		return func() error {
-			_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: name, Spec: s})
+			_, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: name}, Spec: s})
 			return err
 		}
 	}
 	set := func(name string, s *argonv1.AppSpec) func() error {
 		return func() error {
-			_, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: name, Spec: s})
+			_, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: name, Fields: client.WholeSpec(), Spec: s})
 			return err
 		}
 	}
-	get := func(name string) *argonv1.App {
-		res, err := call(t, w.apps.GetApp, &argonv1.GetAppRequest{Name: name})
+	get := func(name string) *catalogv1.App {
+		res, err := client.Get[*argonv1.App](t.Context(), w.client, name)
 		w.must(err)
-		return res.GetApp().GetApp()
+		return w.storedApp(res)
 	}
 	rollBack := func() error {
 		_, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: "billing"})
 		return err
 	}
 	finishUpdate := func() error {
-		_, err := w.store.Apps.Update(t.Context(), get("billing").GetMeta().GetId(), func(app *argonv1.App) error {
+		_, err := w.store.Apps.Update(t.Context(), get("billing").GetMeta().GetId(), func(app *catalogv1.App) error {
 			app.Updating, app.Unverified = false, false
 			return nil
 		})

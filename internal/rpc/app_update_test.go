@@ -19,6 +19,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -38,18 +39,18 @@ func fixtureWithApp(t *testing.T) (w *fixture, volumeID string) {
 	w = newFixture(t)
 	withKeys(w)
 	w.agents()
-	volume, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: 8 * resource.MiB})
+	volume, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: 8 * resource.MiB}})
 	w.must(err)
-	volumeID = volume.GetVolume().GetVolume().GetMeta().GetId()
-	app, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "db", Spec: dbSpec()})
+	volumeID = volume.GetResource().GetVolume().GetMeta().GetId()
+	app, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "db"}, Spec: dbSpec()})
 	w.must(err)
-	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "db"}, Kind: record.KindContainer,
-		InstanceOf: &argonv1.InstanceOf{AppId: app.GetApp().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
+		InstanceOf: &argonv1.InstanceOf{AppId: app.GetResource().GetApp().GetMeta().GetId(), App: "db", Number: 1, Revision: 1},
 		Spec:       &argonv1.MachineSpec{MemoryBytes: 64 * resource.MiB, VolumeIds: []string{volumeID}, Container: &argonv1.Container{ImageId: "I"}},
-		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
-		Status: &argonv1.MachineStatus{
+		Run:        &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Assignment: &catalogv1.Assignment{ServerId: "A", Epoch: 1},
+		Status: &catalogv1.MachineStatus{
 			State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1,
 			DiskSizes: []*argonv1.DiskSize{{VolumeId: volumeID, SizeBytes: 8 * resource.MiB}},
 		},
@@ -66,7 +67,7 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 	server.EnableHTTP2 = true
 	server.StartTLS()
 	defer server.Close()
-	allowed := []protoreflect.Name{"CreateMachine", "CreateMachineFromUrl", "ConvertMachineDefinition", "ImportMachine", "ListMachines", "GetMachine", "WatchMachine"}
+	allowed := []protoreflect.Name{"CreateMachineFromUrl", "ConvertMachineDefinition", "ImportMachine"}
 	allowed = append(allowed, "QuiesceMachine") // A backup flushes the volumes of instances.
 	service := argonv1.File_argon_v1_machine_service_proto.Services().ByName("MachineService")
 	for i := range service.Methods().Len() {
@@ -93,6 +94,11 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 		}
 		cancel()
 		_ = stream.CloseResponse()
+	}
+	for _, err := range []error{
+		second(updateSpec[*argonv1.Machine](w, "db", 0, &argonv1.MachineSpec{Cpus: 2})), client.Delete[*argonv1.Machine](t.Context(), w.client, "db"),
+	} {
+		wantError(t, err, connect.CodeFailedPrecondition, "is an instance of app db")
 	}
 	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
@@ -132,31 +138,31 @@ func TestSetAppRejects(t *testing.T) {
 	} {
 		spec := dbSpec()
 		change(spec)
-		if _, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}); err == nil || !strings.Contains(resourcetest.Describe(err), want) {
+		if _, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "db", Fields: client.WholeSpec(), Spec: spec}); err == nil || !strings.Contains(resourcetest.Describe(err), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 }
 
-// ResizeVolume returns the result that the workload's agent reports for the new size.
+// UpdateVolume returns the result that the workload's agent reports for the new size.
 func TestOnlineResizeResult(t *testing.T) {
 	w, id := fixtureWithApp(t)
 	for i, failure := range []string{"resize2fs: Permission denied", ""} {
 		size := uint64(i+2) * 8 * resource.MiB
 		result := make(chan error, 1)
 		go func() {
-			_, err := call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "data", SizeBytes: size})
+			_, err := client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "data", Spec: &argonv1.VolumeSpec{SizeBytes: size}})
 			result <- err
 		}()
 		_, err := w.env.Await(t.Context(), func(st *catalog.State) bool { return st.Volumes.Get(id).GetSizeBytes() == size })
 		w.must(err)
-		_, err = w.store.Machines.Update(t.Context(), "M", func(m *argonv1.Machine) error {
+		_, err = w.store.Machines.Update(t.Context(), "M", func(m *catalogv1.Machine) error {
 			m.Status.DiskSizes = []*argonv1.DiskSize{{VolumeId: id, SizeBytes: size, Error: failure}}
 			return nil
 		})
 		w.must(err)
 		if err := <-result; (err == nil) != (failure == "") || err != nil && !strings.Contains(err.Error(), "online resize in app db failed: "+failure) {
-			t.Errorf("ResizeVolume = %v, want the failure %q", err, failure)
+			t.Errorf("UpdateVolume = %v, want the failure %q", err, failure)
 		}
 	}
 }

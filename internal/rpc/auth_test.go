@@ -192,7 +192,7 @@ func TestAdmissionIsBounded(t *testing.T) {
 	_, err = call(t, cluster.Admit, &argonv1.AdmitRequest{Server: server, Token: strings.Repeat("x", maxAdmission)})
 	wantCode(t, err, connect.CodeResourceExhausted, "")
 	machines := argonv1connect.NewMachineServiceClient(s.Client(), s.URL)
-	_, err = call(t, machines.ListMachines, &argonv1.ListMachinesRequest{})
+	_, err = call(t, argonv1connect.NewResourceServiceClient(s.Client(), s.URL).ListResources, &argonv1.ListResourcesRequest{Kind: "machine"})
 	wantError(t, err, connect.CodeUnauthenticated, "[LOG_IN session]")
 	console := opened(machines.Console(t.Context()))
 	_ = console.Send(&argonv1.ConsoleRequest{Name: "m"})

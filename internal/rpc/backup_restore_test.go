@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"
@@ -191,7 +192,7 @@ func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
 	w.runJobs("needs port 80")
 
 	w.addMachine(admin, `"networks": [{"networkId": "back"}]`)
-	admin.ok("SetMachine", `{"name": "db", "labels": {"zone": "closed"}}`)
+	admin.ok("UpdateMachine", `{"name": "db", "labels": {"zone": "closed"}}`)
 	w.addRule(admin, "closed", "back", "DENY", `, "to": [{"label": "zone=closed"}]`)
 	w.run(admin, "RestoreBackup", `{"name": "machine/db", "options": {"replace": true}}`)
 	w.expectRules("shop", "db", "deny")
@@ -242,7 +243,7 @@ func TestBackupsFollowIdentity(t *testing.T) {
 	beforeRename := backUp("data")
 	w.shop.ok("GetBackup", `{"name": %q}`, ofRemoved)
 
-	w.shop.ok("SetVolume", `{"name": "data", "newName": "renamed"}`)
+	w.shop.ok("UpdateVolume", `{"name": "data", "newName": "renamed"}`)
 	w.shop.ok("GetBackup", `{"name": "volume/renamed"}`)
 	ofRemovedPolicy := backUp("renamed")
 	w.shop.fails("not_found", "GetBackup", `{"name": %q}`, beforeRename)
@@ -281,7 +282,7 @@ func TestBackupJobsIgnoreNamesakes(t *testing.T) {
 
 func TestCheckpointGrantsNoWithdrawnAccess(t *testing.T) {
 	w := checkpointed(t)
-	w.machine(func(m *argonv1.Machine) {
+	w.machine(func(m *catalogv1.Machine) {
 		m.Meta.Labels, m.Spec.Networks[0].NetworkId = map[string]string{"zone": "closed"}, "quarantine"
 	})
 	_, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
@@ -290,7 +291,7 @@ func TestCheckpointGrantsNoWithdrawnAccess(t *testing.T) {
 	}
 	req := &argonv1.CloneMachineRequest{Name: "web", Checkpoint: "then", Clone: "clone"}
 	res, err := call(t, w.machines.CloneMachine, req)
-	if labels := res.GetMachine().GetMachine().GetMeta().GetLabels(); labels["zone"] != "closed" {
+	if labels := res.GetMachine().GetMeta().GetLabels(); labels["zone"] != "closed" {
 		t.Errorf("the clone has the labels %v, %v; want the labels of its source", labels, err)
 	}
 }
@@ -298,14 +299,14 @@ func TestCheckpointGrantsNoWithdrawnAccess(t *testing.T) {
 func TestCheckpointKeepsAntiSpoofing(t *testing.T) {
 	w := withRunning(t)
 	w.completeCheckpoints()
-	w.machine(func(m *argonv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = true })
+	w.machine(func(m *catalogv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = true })
 	_, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
 	w.stopWeb()
-	w.machine(func(m *argonv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = false })
+	w.machine(func(m *catalogv1.Machine) { m.Spec.Networks[0].NoAntiSpoofing = false })
 	res, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
-	if res.GetMachine().GetMachine().GetSpec().GetNetworks()[0].GetNoAntiSpoofing() {
+	if res.GetMachine().GetSpec().GetNetworks()[0].GetNoAntiSpoofing() {
 		t.Error("the checkpoint has disabled anti-spoofing")
 	}
 }
@@ -421,11 +422,11 @@ func TestRestoreChecksNetworkBoot(t *testing.T) {
 	w.runJobs("requires a boot URL")
 }
 
-func (w backupSite) volumeNamed(name string) *argonv1.Volume {
+func (w backupSite) volumeNamed(name string) *catalogv1.Volume {
 	return catalog.Named(&w.current("shop").Volumes, name)
 }
 
-func (w backupSite) machineNamed(name string) *argonv1.Machine {
+func (w backupSite) machineNamed(name string) *catalogv1.Machine {
 	return catalog.Named(&w.current("shop").Machines, name)
 }
 
@@ -434,11 +435,11 @@ func TestRestoreInPlaceFollowsRenames(t *testing.T) {
 	shop := w.root.in("shop")
 	w.addMachine(shop, inDefaultNetwork)
 	w.addVolume("media")
-	shop.ok("SetVolume", `{"name": "media", "labels": {"backup": "exclude"}}`)
-	shop.ok("SetMachine", `{"name": "db", "attach": ["media"]}`)
+	shop.ok("UpdateVolume", `{"name": "media", "labels": {"backup": "exclude"}}`)
+	shop.attach("db", "media")
 	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
-	shop.ok("SetMachine", `{"name": "db", "newName": "pg", "labels": {"env": "prod"}}`)
-	shop.ok("SetVolume", `{"name": "db", "newName": "root", "replicas": 1, "labels": {"env": "prod"}}`)
+	shop.ok("UpdateMachine", `{"name": "db", "newName": "pg", "labels": {"env": "prod"}}`)
+	shop.ok("UpdateVolume", `{"name": "db", "newName": "root", "replicas": 1, "labels": {"env": "prod"}}`)
 	w.addVolume("db")
 	w.addVolume("pg")
 	for range 2 { // The second restore replaces a restored disk.
@@ -469,7 +470,7 @@ func TestRestoreInPlaceSparesOtherVolumes(t *testing.T) {
 		"app without instances": func(w backupSite) {
 			w.must(w.store.Machines.Delete(w.t.Context(), w.machineNamed("db")))
 			spec := &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "db"}}}
-			w.must(w.store.Apps.Create(w.t.Context(), &argonv1.App{Meta: w.current("shop").NewMeta("web"), Spec: spec}))
+			w.must(w.store.Apps.Create(w.t.Context(), &catalogv1.App{Meta: w.current("shop").NewMeta("web"), Spec: spec}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -495,12 +496,12 @@ func TestLastBackupOfARemovedDiskStays(t *testing.T) {
 	var ids []string
 	for range 2 {
 		w.addVolume("data")
-		shop.ok("SetMachine", `{"name": "db", "attach": ["data"]}`)
+		shop.attach("db", "data")
 		for range 2 {
 			w.run(w.root, "RunBackupPolicy", `{"name": "p"}`)
 			ids = append(ids, shop.ok("GetBackup", `{"name": "machine/db"}`).get("id"))
 		}
-		shop.ok("SetMachine", `{"name": "db", "detach": ["data"]}`)
+		shop.ok("UpdateMachine", `{"name": "db", "detach": ["data"]}`)
 		w.drop("data")
 	}
 	shop.fails("not_found", "GetBackup", `{"name": %q}`, ids[0])

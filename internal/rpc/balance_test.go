@@ -5,12 +5,13 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*resource.MiB, moves }
+func sized(mebibytes uint64, moves argonv1.RebalancePolicy) func(*catalogv1.Machine) {
+	return func(m *catalogv1.Machine) { m.Spec.MemoryBytes, m.Spec.Rebalance = mebibytes*resource.MiB, moves }
 }
 
 func (w *fixture) showBalance(assumeRequested bool) *argonv1.ShowBalanceResponse {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -46,20 +47,22 @@ func TestBridgedNetworks(t *testing.T) {
 	}
 	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
-	if _, err := call(t, w.machines.CreateMachine, machineInNetworks("m", "office=192.0.2.7")); reasonOf(err) != resource.ReasonInvalid {
+	if _, err := w.create(machineInNetworks("m", "office=192.0.2.7")); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("static address in a network without address management: %v", err)
 	}
 	published := machineInNetworks("m", "office")
 	published.Spec.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}
-	if _, err := call(t, w.machines.CreateMachine, published); reasonOf(err) != resource.ReasonInvalid {
+	if _, err := w.create(published); reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("creating a machine with a published port: %v", err)
 	}
 	for _, name := range []string{"m", "n"} { // Machines without addresses must not conflict.
-		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "office"))
+		_, err := w.create(machineInNetworks(name, "office"))
 		w.must(err)
 	}
 	w.testManagedAddresses()
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Publish: published.GetSpec().GetPorts()})
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{
+		Name: "m", Devices: &client.Devices{Publish: published.GetSpec().GetPorts()},
+	})
 	if reasonOf(err) != resource.ReasonInvalid {
 		t.Errorf("publishing a port on an existing machine: %v", err)
 	}
@@ -126,12 +129,12 @@ func (w *fixture) testManagedAddresses() {
 		{"", 0},
 		{"", resource.ReasonTooMany},
 	} {
-		res, err := call(w.t, w.machines.CreateMachine, machineInNetworks(fmt.Sprint("lab", i), "lab"+tc.address))
+		res, err := w.create(machineInNetworks(fmt.Sprint("lab", i), "lab"+tc.address))
 		if reasonOf(err) != tc.want {
 			w.t.Errorf("a machine at %q: %v, want %v", tc.address, err, tc.want)
 		}
 		if err == nil {
-			got := res.GetMachine().GetMachine().GetSpec().GetNetworks()[0].GetAddresses()[0]
+			got := res.GetResource().GetMachine().GetSpec().GetNetworks()[0].GetAddresses()[0]
 			if in := strings.HasPrefix(got, "192.0.2.10"); in != (tc.address == "") {
 				w.t.Errorf("requested %q, got %s", tc.address, got)
 			}

@@ -31,7 +31,7 @@ func TestSetNetwork(t *testing.T) {
 		t.Errorf("response leaks the BGP password: %v", res)
 	}
 	for name, at := range map[string]string{"low": "192.0.2.20", "high": "192.0.2.105"} {
-		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "lab="+at))
+		_, err := w.create(machineInNetworks(name, "lab="+at))
 		w.must(err)
 	}
 	w.must(w.createFloatingIP("near", "lab", "192.0.2.50", "web", 443))

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,23 +23,26 @@ import (
 func withRunning(t *testing.T) *fixture {
 	t.Helper()
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}, MemoryBytes: 1 << 30}})
+	_, err = w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"},
+		Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}, MemoryBytes: 1 << 30},
+	})
 	w.must(err)
-	w.machine(func(m *argonv1.Machine) {
+	w.machine(func(m *catalogv1.Machine) {
 		m.Assignment.ServerId, m.Assignment.Epoch = "A", 1
-		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1}
+		m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 1}
 	})
 	return w
 }
 
 // machine updates the record of machine web directly, bypassing the API.
-func (w *fixture) machine(change func(*argonv1.Machine)) {
+func (w *fixture) machine(change func(*catalogv1.Machine)) {
 	w.t.Helper()
 	m, err := w.store.Machines.ByName(w.t.Context(), "web")
 	w.must(err)
-	_, err = w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err = w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		change(m)
 		return nil
 	})
@@ -46,11 +50,11 @@ func (w *fixture) machine(change func(*argonv1.Machine)) {
 }
 
 // checkpoint updates a checkpoint's record directly, bypassing the API.
-func (w *fixture) checkpoint(name string, change func(*argonv1.Checkpoint)) {
+func (w *fixture) checkpoint(name string, change func(*catalogv1.Checkpoint)) {
 	w.t.Helper()
 	c, err := w.store.Checkpoints.ByName(w.t.Context(), name)
 	w.must(err)
-	_, err = w.store.Checkpoints.Update(w.t.Context(), c.GetMeta().GetId(), func(c *argonv1.Checkpoint) error {
+	_, err = w.store.Checkpoints.Update(w.t.Context(), c.GetMeta().GetId(), func(c *catalogv1.Checkpoint) error {
 		change(c)
 		return nil
 	})
@@ -89,7 +93,7 @@ func (w *fixture) completeCheckpoint(ctx context.Context, st *catalog.State, id 
 	txn := w.store.Txn()
 	if c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		m.Run.Resume, m.Assignment.ServerId = &argonv1.Resume{CheckpointId: id}, ""
-		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_SUSPENDED}
+		m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_SUSPENDED}
 		_ = txn.Put(m).Put(c).Commit(ctx)
 		return
 	}
@@ -124,8 +128,8 @@ func (w *fixture) stopWeb() {
 	w.t.Helper()
 	_, err := call(w.t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
 	w.must(err)
-	w.machine(func(m *argonv1.Machine) {
-		m.Assignment.ServerId, m.Status = "", &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
+	w.machine(func(m *catalogv1.Machine) {
+		m.Assignment.ServerId, m.Status = "", &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 	})
 }
 
@@ -173,14 +177,14 @@ func (w *fixture) clone(name string) error {
 
 // A checkpoint with a missing part cannot be resumed or cloned, and the attempt changes nothing.
 func TestCheckpointWithMissingParts(t *testing.T) {
-	snapshot := func(change func(*argonv1.Volume, *argonv1.Snapshot)) func(w *fixture) {
-		return func(w *fixture) { w.updateVolume("data", func(v *argonv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
+	snapshot := func(change func(*catalogv1.Volume, *argonv1.Snapshot)) func(w *fixture) {
+		return func(w *fixture) { w.updateVolume("data", func(v *catalogv1.Volume) { change(v, v.GetSnapshots()[0]) }) }
 	}
-	memory := func(change func(*argonv1.Volume)) func(w *fixture) {
+	memory := func(change func(*catalogv1.Volume)) func(w *fixture) {
 		return func(w *fixture) {
 			c, err := w.store.Checkpoints.ByName(w.t.Context(), "then")
 			w.must(err)
-			_, err = w.store.Volumes.Update(w.t.Context(), c.GetMemoryVolumeId(), func(v *argonv1.Volume) error {
+			_, err = w.store.Volumes.Update(w.t.Context(), c.GetMemoryVolumeId(), func(v *catalogv1.Volume) error {
 				change(v)
 				return nil
 			})
@@ -188,19 +192,19 @@ func TestCheckpointWithMissingParts(t *testing.T) {
 		}
 	}
 	for says, change := range map[string]func(w *fixture){
-		"the snapshot of its disk data no longer exists": snapshot(func(v *argonv1.Volume, _ *argonv1.Snapshot) { v.Snapshots = nil }),
-		"snapshot of its disk data no longer exists":     snapshot(func(_ *argonv1.Volume, s *argonv1.Snapshot) { s.Removing = true }),
+		"the snapshot of its disk data no longer exists": snapshot(func(v *catalogv1.Volume, _ *argonv1.Snapshot) { v.Snapshots = nil }),
+		"snapshot of its disk data no longer exists":     snapshot(func(_ *catalogv1.Volume, s *argonv1.Snapshot) { s.Removing = true }),
 		"its disk": func(w *fixture) {
 			v, err := w.store.Volumes.ByName(w.t.Context(), "data")
 			w.must(err)
 			w.must(w.store.Volumes.Delete(w.t.Context(), v))
 		},
-		"its memory volume has no replica in sync": memory(func(v *argonv1.Volume) {
+		"its memory volume has no replica in sync": memory(func(v *catalogv1.Volume) {
 			for _, r := range v.GetReplicas() {
 				r.State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 			}
 		}),
-		"its memory volume is in sync only on servers that are down": memory(func(v *argonv1.Volume) {
+		"its memory volume is in sync only on servers that are down": memory(func(v *catalogv1.Volume) {
 			v.Replicas = v.GetReplicas()[:1]
 			v.Replicas[0].ServerId = "Z"
 		}),
@@ -265,7 +269,7 @@ func TestResumeOnUnsuitableServer(t *testing.T) {
 				t.Error("rejected call changed the catalog")
 			}
 			// Repeat with the machine suspended.
-			w.machine(func(m *argonv1.Machine) {
+			w.machine(func(m *catalogv1.Machine) {
 				m.Run.Desired, m.Run.Resume = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, &argonv1.Resume{CheckpointId: "x"}
 			})
 			before = w.allRecords()
@@ -301,15 +305,15 @@ func TestCheckpointsAreRefused(t *testing.T) {
 	for state, says := range map[argonv1.CheckpointState]string{
 		argonv1.CheckpointState_CHECKPOINT_STATE_TAKING: "it is taking", argonv1.CheckpointState_CHECKPOINT_STATE_FAILED: "it is failed", argonv1.CheckpointState_CHECKPOINT_STATE_REMOVING: "it is removing",
 	} {
-		w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = state })
+		w.checkpoint("then", func(c *catalogv1.Checkpoint) { c.State = state })
 		wantError(t, w.resumeFrom("then", ""), connect.CodeFailedPrecondition, says)
 		wantError(t, w.clone("twin"), connect.CodeFailedPrecondition, says)
 	}
-	w.checkpoint("then", func(c *argonv1.Checkpoint) { c.State = argonv1.CheckpointState_CHECKPOINT_STATE_READY })
+	w.checkpoint("then", func(c *catalogv1.Checkpoint) { c.State = argonv1.CheckpointState_CHECKPOINT_STATE_READY })
 
-	w.machine(func(m *argonv1.Machine) {
+	w.machine(func(m *catalogv1.Machine) {
 		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A"
-		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: m.GetAssignment().GetEpoch()}
+		m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: m.GetAssignment().GetEpoch()}
 	})
 	before = w.allRecords()
 	wantError(t, take("then"), connect.CodeAlreadyExists, `checkpoint "then" already exists`)
@@ -400,7 +404,7 @@ func TestGenerationIDs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := withRunning(t)
 			if old {
-				w.machine(func(m *argonv1.Machine) { m.Run.GenerationId = "" })
+				w.machine(func(m *catalogv1.Machine) { m.Run.GenerationId = "" })
 			}
 			w.completeCheckpoints()
 			_, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
@@ -428,7 +432,7 @@ func TestGenerationIDs(t *testing.T) {
 
 func TestResumeRestoresLimitsAndUUID(t *testing.T) {
 	w := checkpointed(t)
-	w.machine(func(m *argonv1.Machine) {
+	w.machine(func(m *catalogv1.Machine) {
 		m.Spec.MaxCpus, m.Spec.SystemUuid = 7, "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"
 	})
 	w.must(w.resumeFrom("then", ""))

@@ -8,6 +8,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -41,7 +42,7 @@ func TestRevokedClient(t *testing.T) {
 		return err
 	}
 	w.must(status(alice))
-	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"}}))
 	console := opened(alice.machines.Console(t.Context()))
 	w.must(console.Send(&argonv1.ConsoleRequest{Name: "web"}))
 	if res, err := console.Receive(); err != nil || string(res.GetData()) != "hello" {

@@ -7,7 +7,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
@@ -18,9 +20,15 @@ func TestCloudInit(t *testing.T) {
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	boot := &argonv1.CloudInit{Revision: 77, User: "alice", PasswordHash: "$6$a$b", UserData: []byte("#!/bin/sh\n"), NetworkConfig: []byte("version: 2\n")}
-	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI, Networks: networks.BlankInterfaces(2)}})
+	res, err := w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"},
+		Spec: &argonv1.MachineSpec{
+			Image: "debian", CloudInit: boot, Firmware: argonv1.Firmware_FIRMWARE_UEFI,
+			Networks: networks.BlankInterfaces(2),
+		},
+	})
 	w.must(err)
-	record := func() *argonv1.Machine {
+	record := func() *catalogv1.Machine {
 		t.Helper()
 		st, err := w.env.CurrentState(t.Context())
 		w.must(err)
@@ -35,10 +43,10 @@ func TestCloudInit(t *testing.T) {
 	if n := m.GetSpec().GetNetworks(); m.GetSpec().GetFirmware() != argonv1.Firmware_FIRMWARE_UEFI || len(n) != 2 || n[0].GetMac() == n[1].GetMac() || !strings.HasPrefix(n[0].GetMac(), "52:54:00:") {
 		t.Errorf("unexpected stored firmware or NICs: %v, %v", m.GetSpec().GetFirmware(), m.GetSpec().GetNetworks())
 	}
-	list, err := call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{})
+	list, err := client.List[*argonv1.Machine](t.Context(), w.client, "", nil)
 	w.must(err)
-	for _, shown := range []*argonv1.Machine{res.GetMachine().GetMachine(), list.GetMachines()[0].GetMachine()} {
-		if b := shown.GetSpec().GetCloudInit(); b.GetUser() != "alice" || b.GetPasswordHash() != "" || b.GetUserData() != nil || b.GetNetworkConfig() != nil || b.GetContentId() != "" {
+	for _, shown := range []*argonv1.Machine{res.GetResource().GetMachine(), list[0]} {
+		if b := shown.GetStatus().GetCloudInit(); b.GetUser() != "alice" || b.GetPasswordHash() != "" || b.GetUserData() != nil || b.GetNetworkConfig() != nil || b.GetContentId() != "" {
 			t.Errorf("unexpected cloud-init in the response: %v", b)
 		}
 	}
@@ -61,7 +69,7 @@ func TestCloudInit(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "at most 65536")
 	_, err = call(t, w.machines.SetCloudInit, &argonv1.SetCloudInitRequest{Name: "none"})
 	wantError(t, err, connect.CodeNotFound, "none")
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "x", Image: "debian", Spec: &argonv1.MachineSpec{CloudInit: large}})
+	_, err = w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.MachineSpec{Image: "debian", CloudInit: large}})
 	wantError(t, err, connect.CodeInvalidArgument, "at most 65536")
 }
 
@@ -72,11 +80,14 @@ func TestSeveralDisks(t *testing.T) {
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	w.agents()
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
-	res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}})
+	res, err := w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"},
+		Spec: &argonv1.MachineSpec{Image: "debian", VolumeIds: []string{"data"}},
+	})
 	w.must(err)
-	if got := strings.Join(res.GetMachine().GetVolumeNames(), " "); got != "web data" {
+	if got := strings.Join(res.GetResource().GetMachine().GetStatus().GetVolumeNames(), " "); got != "web data" {
 		t.Errorf("disks = %s", got)
 	}
 }
@@ -87,8 +98,11 @@ func TestMACAddresses(t *testing.T) {
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
 	create := func(name string, macs ...string) ([]*argonv1.NetworkInterface, error) {
-		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: name, Image: "debian", Spec: &argonv1.MachineSpec{Networks: nics(macs...)}})
-		return res.GetMachine().GetMachine().GetSpec().GetNetworks(), err
+		res, err := w.create(&argonv1.Machine{
+			Meta: &argonv1.Meta{Name: name},
+			Spec: &argonv1.MachineSpec{Image: "debian", Networks: nics(macs...)},
+		})
+		return res.GetResource().GetMachine().GetSpec().GetNetworks(), err
 	}
 	got, err := create("a", "00:50:56:AA:BB:CC", "", "")
 	w.must(err)

@@ -15,10 +15,13 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -57,10 +60,10 @@ func confinedFixture(t *testing.T) *fixture {
 		id := strings.ToUpper(name)
 		_, err := w.setSecret(name, "value of "+name)
 		w.must(err)
-		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I" + id, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}}}))
-		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: "V" + id, Name: name}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: id}}}))
-		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: "M" + id, Name: name}, Assignment: &argonv1.Assignment{ServerId: id},
+		w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: "I" + id, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}}}))
+		w.must(w.store.Volumes.Create(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V" + id, Name: name}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: id}}}))
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: "M" + id, Name: name}, Assignment: &catalogv1.Assignment{ServerId: id},
 			Spec: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "I" + id, Secrets: []*argonv1.SecretRef{{Name: name, Version: 1}}}},
 		}))
 	}
@@ -74,7 +77,7 @@ func confinedFixture(t *testing.T) *fixture {
 func TestConfinedServerProcedures(t *testing.T) {
 	w := confinedFixture(t)
 	api := New(w.local, w.env.Log)
-	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListMachines", "GetMachine", "ListVolumes", "GetVolume"}
+	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListResources", "GetResource"}
 	denied := []string{"FetchSecretKey", "CheckXenBoot", "GetNicCounters", "GetHostResources"}
 	all := procedures()
 	all[metricsPath] = ""
@@ -99,19 +102,19 @@ func TestConfinedServerSeesOnlyItsObjects(t *testing.T) {
 	for _, caller := range []resource.Caller{serverB, adminViaB} {
 		b := w.as(caller)
 		for name, want := range map[string]connect.Code{"b": 0, "a": connect.CodePermissionDenied, "missing": connect.CodePermissionDenied} {
-			_, err := call(t, b.machines.GetMachine, &argonv1.GetMachineRequest{Name: name})
+			_, err := client.Get[*argonv1.Machine](t.Context(), b.client, name)
 			wantError(t, err, want, "")
-			_, err = call(t, b.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: name})
+			_, err = client.Get[*argonv1.Volume](t.Context(), b.client, name)
 			wantError(t, err, want, "")
 		}
-		machines, err := call(t, b.machines.ListMachines, &argonv1.ListMachinesRequest{})
+		machines, err := client.List[*argonv1.Machine](t.Context(), b.client, "", nil)
 		w.must(err)
-		if got := machines.GetMachines(); len(got) != 1 || got[0].GetMachine().GetMeta().GetName() != "b" {
+		if got := machines; len(got) != 1 || got[0].GetMeta().GetName() != "b" {
 			t.Errorf("machines = %v, want only b", got)
 		}
-		volumes, err := call(t, b.volumes.ListVolumes, &argonv1.ListVolumesRequest{})
+		volumes, err := client.List[*argonv1.Volume](t.Context(), b.client, "", nil)
 		w.must(err)
-		if got := volumes.GetVolumes(); len(got) != 1 || got[0].GetVolume().GetMeta().GetName() != "b" {
+		if got := volumes; len(got) != 1 || got[0].GetMeta().GetName() != "b" {
 			t.Errorf("volumes = %v, want only b", got)
 		}
 		status, err := call(t, b.cluster.Status, &argonv1.StatusRequest{})
@@ -179,7 +182,7 @@ func (w *fixture) partialViewServer() *fixture {
 
 func TestConfinedServerFetchesOnlyItsImages(t *testing.T) {
 	w := confinedFixture(t)
-	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "COPY", Name: "copy"}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}, {ServerId: "B"}}}))
+	w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: "COPY", Name: "copy"}, Copies: []*argonv1.ImageCopy{{ServerId: "C"}, {ServerId: "B"}}}))
 	for name, source := range map[string]*fixture{"voter": w, "partial view": w.partialViewServer()} {
 		// The images have no files, so an authorized fetch fails with NotFound.
 		for id, want := range map[string]connect.Code{"IB": connect.CodeNotFound, "COPY": connect.CodeNotFound, "IA": connect.CodePermissionDenied} {
@@ -207,11 +210,11 @@ func TestStreamsEndWithTheServersRights(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newFixture(t)
-			w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}}))
+			w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}}))
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			defer time.AfterFunc(20*time.Second, cancel).Stop() // detects hangs
-			stream, err := w.as(tt.caller).machines.WatchMachine(ctx, &argonv1.WatchMachineRequest{Name: "web"})
+			stream, err := w.as(tt.caller).client.Resources.WatchResources(ctx, &argonv1.WatchResourcesRequest{Kind: "machine", Name: "web"})
 			w.must(err)
 			defer stream.Close()
 			if !stream.Receive() {
@@ -262,5 +265,19 @@ func TestConfinedServerCannotForgeRecordsByForwarding(t *testing.T) {
 	}
 	if after := w.view.State().Revision; after != before {
 		t.Errorf("the call changed the catalog from revision %d to %d", before, after)
+	}
+}
+
+func TestConfinedServerReadsOnlyMachinesAndVolumes(t *testing.T) {
+	w := confinedFixture(t)
+	api, server := New(w.local, w.env.Log), *adminViaB.By
+	for _, caller := range []resource.Caller{server, adminViaB} {
+		for _, kind := range schema.Kinds() {
+			ctx, req := resource.WithCaller(t.Context(), caller), &argonv1.ListResourcesRequest{Kind: kind}
+			err := api.authorizeRequest(ctx, argonv1connect.ResourceServiceListResourcesProcedure, req)
+			if allowed := kind == "machine" || kind == "volume"; allowed != (err == nil) {
+				t.Errorf("%s: got %v, want allowed = %v", kind, err, allowed)
+			}
+		}
 	}
 }

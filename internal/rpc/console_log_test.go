@@ -5,14 +5,15 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // A stopped machine's console log is read from the server that last ran it.
 func TestReadConsoleLog(t *testing.T) {
 	w := newFixture(t)
-	for id, m := range map[string]*argonv1.Machine{
-		"N": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "O": {Assignment: &argonv1.Assignment{LastServerId: "A"}}, "P": {}, "Q": {Assignment: &argonv1.Assignment{LastServerId: "gone"}}, "R": {Assignment: &argonv1.Assignment{LastServerId: "A", ServerId: "B"}},
+	for id, m := range map[string]*catalogv1.Machine{
+		"N": {Assignment: &catalogv1.Assignment{LastServerId: "A"}}, "O": {Assignment: &catalogv1.Assignment{LastServerId: "A"}}, "P": {}, "Q": {Assignment: &catalogv1.Assignment{LastServerId: "gone"}}, "R": {Assignment: &catalogv1.Assignment{LastServerId: "A", ServerId: "B"}},
 	} {
 		m.Meta = &argonv1.Meta{Id: id, Name: "m" + id}
 		w.must(w.store.Machines.Create(t.Context(), m))

@@ -41,14 +41,14 @@ func TestUnknownInputIsRefused(t *testing.T) {
 	const header = "\x0a\x03\x0a\x01v" // an import header with the name v
 	frame := func(m string) string { return "\x00\x00\x00\x00" + string(rune(len(m))) + m }
 	for _, c := range []struct{ rpc, query, format, body, want string }{
-		{"RemoveVolume", "", text, `{"name": "v", "dryRun": true}`, "unknown field"},
-		{"RemoveVolume", "?dryRun=true", text, `{"name": "v"}`, "query parameters"},
-		{"CreateMachine", "", text + "; charset=utf-8", `{"spec": {"cores": 2}}`, "unknown field"},
-		{"ListVolumes", "", text, `{"healths": ["UNAVAILABLE"]}`, "invalid value for enum"},
-		{"ListVolumes", "", text, `{"healths": [99]}`, "unknown VolumeHealth value 99"},
-		{"WatchVolume", "", "application/connect+json", frame(`{"x": 1}`), "unknown field"},
-		{"RemoveVolume", "", binary, field999, "unknown field"},
-		{"WatchVolume", "", stream, frame(field999), "unknown field"},
+		{"DeleteResource", "", text, `{"name": "v", "dryRun": true}`, "unknown field"},
+		{"DeleteResource", "?dryRun=true", text, `{"name": "v"}`, "query parameters"},
+		{"CreateResource", "", text + "; charset=utf-8", `{"resource": {"machine": {"spec": {"cores": 2}}}}`, "unknown field"},
+		{"ListTasks", "", text, `{"states": ["UNAVAILABLE"]}`, "invalid value for enum"},
+		{"ListTasks", "", text, `{"states": [99]}`, "unknown TaskState value 99"},
+		{"WatchResources", "", "application/connect+json", frame(`{"x": 1}`), "unknown field"},
+		{"DeleteResource", "", binary, field999, "unknown field"},
+		{"WatchResources", "", stream, frame(field999), "unknown field"},
 		{"ImportVolume", "", stream, frame("\x0a\x03" + field999), "header: unknown field"},
 		{"ImportVolume", "", stream, frame(header) + frame(field999), "unknown field"},
 	} {
@@ -72,7 +72,7 @@ func TestOnlyServersMaySendUnknownFields(t *testing.T) {
 	}{
 		"server":           {server, &peerv1.FetchImageRequest{}, true},
 		"joining server":   {resource.Caller{}, &argonv1.AdmitRequest{}, true},
-		"forwarded client": {resource.Caller{Kind: resource.Bearer, By: &server}, &argonv1.RemoveVolumeRequest{}, false},
+		"forwarded client": {resource.Caller{Kind: resource.Bearer, By: &server}, &argonv1.DeleteResourceRequest{Kind: "volume"}, false},
 	} {
 		c.request.ProtoReflect().SetUnknown([]byte("\xb8\x3e\x01"))
 		err := checkRequest(resource.WithCaller(t.Context(), c.caller), connect.Peer{}, c.request)

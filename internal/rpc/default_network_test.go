@@ -42,9 +42,9 @@ func TestFirstNetwork(t *testing.T) {
 			_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 			w.must(err)
 			for name, networks := range map[string][]string{"web": nil, "alone": {"user"}} {
-				res, err := call(t, w.machines.CreateMachine, machineInNetworks(name, networks...))
+				res, err := w.create(machineInNetworks(name, networks...))
 				w.must(err)
-				is := res.GetMachine().GetMachine().GetSpec().GetNetworks()
+				is := res.GetResource().GetMachine().GetSpec().GetNetworks()
 				if in := is[0].GetNetworkId() != ""; len(is) != 1 || in != (name == "web" && test.want != "") {
 					t.Errorf("machine %s has the interfaces %v", name, is)
 				}

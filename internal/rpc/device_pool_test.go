@@ -27,8 +27,8 @@ func TestDevicePoolGrants(t *testing.T) {
 		t.Errorf("got %s, want the pool without its grants", res)
 	}
 	w.root.ok("UpdateResource", `{%s, "updateMask": "spec.projects"}`, gpu("{}"))
-	editor.ok("SetMachine", `{"name": "a", "spec": {"cpus": 2}}`)
-	editor.fails("has not granted", "SetMachine", `{"name": "a", "spec": {"devicePools": ["gpu", "gpu"]}}`)
+	editor.ok("UpdateMachine", `{"name": "a", "spec": {"cpus": 2}}`)
+	editor.fails("has not granted", "UpdateMachine", `{"name": "a", "spec": {"devicePools": ["gpu", "gpu"]}}`)
 	w.root.fails("used by machine", "DeleteResource", `{"kind": "device-pool", "name": "gpu"}`)
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -36,16 +37,16 @@ func (w *fixture) diagnose(req *argonv1.DiagnoseRequest) (files map[string][]byt
 // source, an event and the log.
 func (w *fixture) plantSecrets() {
 	w.t.Helper()
-	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{
+	w.must(w.store.Machines.Create(w.t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{
 		User: "alice", SshKeys: []string{"ssh-ed25519 S3CRET"}, PasswordHash: "$6$S3CRET", UserData: []byte("S3CRET"), NetworkConfig: []byte("S3CRET"),
 	}, BootUrl: "http://u:S3/CRET@x/boot?key=S3CRET", Container: &argonv1.Container{
 		Environment: []string{"DB_PASSWORD=S3CRET"}, Command: []string{"redis", "S3CRET"}, Arguments: []string{"--password=S3CRET"},
 		Health: &argonv1.HealthCheck{HttpPath: "/ok?key=S3CRET", Command: []string{"check S3CRET"}},
 	}}}))
-	w.must(w.store.Checkpoints.Create(w.t.Context(), &argonv1.Checkpoint{
-		Meta: &argonv1.Meta{Id: "C", Name: "c"}, Machine: &argonv1.Machine{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "S3CRET"}}},
+	w.must(w.store.Checkpoints.Create(w.t.Context(), &catalogv1.Checkpoint{
+		Meta: &argonv1.Meta{Id: "C", Name: "c"}, Machine: &catalogv1.Machine{Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{PasswordHash: "S3CRET"}}},
 	}))
-	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Source: "https://u:S3CRET@x/y"}))
+	w.must(w.store.Images.Create(w.t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Source: "https://u:S3CRET@x/y"}))
 	w.must(w.store.Events.Append(w.t.Context(), &argonv1.Event{Kind: "image", Message: "https://u:S3CRET@x/y?key=S3CRET is not there"}))
 	w.must(w.view.Sync(w.t.Context()))
 	w.local.writeLog(w.t, "level=WARN err=\"fetch https://u:S3CRET@x/y?sig=S3CRET: refused\"", strings.Repeat("long ", 100_000))

@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/coder/websocket"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
@@ -78,10 +79,10 @@ func withMachine(t *testing.T) (*fixture, *fakeGuests) {
 	t.Helper()
 	w := newFixture(t)
 	guests := w.env.Guests.(*fakeGuests)
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"}, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "N", Name: "off"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "N", Name: "off"}}))
 	return w, guests
 }
 
@@ -211,7 +212,7 @@ func TestQuiesced(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			guests.calls, guests.freeze = nil, c.freeze
-			notQuiet, err := volumes.NewFreezer().WithFrozen(t.Context(), w.env, &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &argonv1.Assignment{ServerId: c.server}}, func() error {
+			notQuiet, err := volumes.NewFreezer().WithFrozen(t.Context(), w.env, &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Assignment: &catalogv1.Assignment{ServerId: c.server}}, func() error {
 				guests.called("do")
 				return c.do
 			})

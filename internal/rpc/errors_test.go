@@ -14,6 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
@@ -50,12 +51,12 @@ func TestErrorsHaveReasons(t *testing.T) {
 // Callers receive the reason code and the affected resource of any error that a handler returns.
 func TestErrorDetailsReachCallers(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "R", Name: "web"}, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
-	_, none := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "mail"})
-	_, runs := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
-	_, makesNoSense := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "-"})
+	_, none := client.Get[*argonv1.Machine](t.Context(), w.client, "mail")
+	_, runs := w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web"})
+	_, makesNoSense := w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "-"}, Spec: &argonv1.MachineSpec{}})
 	images, err := w.as(serverB).peer.FetchImage(t.Context(), &peerv1.FetchImageRequest{Id: "none"})
 	w.must(err)
 	for images.Receive() {

@@ -46,7 +46,7 @@ func newFirewallFixture(t *testing.T) *fixture {
 		w.must(err)
 	}
 	for name, network := range map[string]string{"web": "shop", "db": "shop", "desk": "office", "alone": ""} {
-		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, network))
+		_, err := w.create(machineInNetworks(name, network))
 		w.must(err)
 	}
 	return w
@@ -96,7 +96,7 @@ func TestFirewallRules(t *testing.T) {
 	if idle := app.GetStatus().GetInactiveReasons(); w.order("shop") != "app5 last10" || w.order("office") != "" || len(idle) != 1 || !strings.Contains(idle[0], "label:role=app") {
 		t.Errorf("rule order %s; inactive reasons for an unused label: %q", w.order("shop"), idle)
 	}
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"role": "app"}})
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "web", Labels: map[string]string{"role": "app"}})
 	w.must(err)
 	shown, err := client.Get[*argonv1.FirewallRule](w.t.Context(), w.client, "app")
 	if w.must(err); len(shown.GetStatus().GetInactiveReasons()) > 0 {
@@ -179,7 +179,7 @@ func TestRulesWithUnreachableSources(t *testing.T) {
 		_, err := createResource[*argonv1.Network](w, name, spec)
 		w.must(err)
 	}
-	_, err := call(t, w.machines.CreateMachine, machineInNetworks("wine", "cellar"))
+	_, err := w.create(machineInNetworks("wine", "cellar"))
 	w.must(err)
 	for from, want := range map[string]string{
 		"shop 10.8.0.7":                "10.8.0.7/32 is in network lab",

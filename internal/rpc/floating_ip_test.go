@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -35,7 +36,7 @@ func (w *fixture) createTestNetworks(machines ...string) {
 	w.must(err)
 	for _, m := range machines {
 		name, network, _ := strings.Cut(m, "@")
-		_, err := call(w.t, w.machines.CreateMachine, machineInNetworks(name, network))
+		_, err := w.create(machineInNetworks(name, network))
 		w.must(err)
 	}
 }
@@ -180,12 +181,12 @@ func (w *fixture) removeNetwork(network string) error {
 }
 
 func (w *fixture) removeMachine(name string) error {
-	_, err := call(w.t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: name, Force: true})
+	_, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: name, Force: true})
 	return err
 }
 
 func (w *fixture) moveToNetwork(machine, network string) error {
-	_, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: machine, Spec: machineInNetworks(machine, network).GetSpec()})
+	_, err := client.Set[*argonv1.Machine](w.t.Context(), w.client, &client.Change{Name: machine, Spec: machineInNetworks(machine, network).GetSpec()})
 	return err
 }
 
@@ -201,9 +202,9 @@ func (w *fixture) markRunning(name, serverID string) {
 	if !ok {
 		w.t.Fatalf("machine %s not found", name)
 	}
-	_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, serverID
-		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
+		m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
 		return nil
 	})
 	w.must(err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
@@ -71,14 +72,16 @@ func TestCallsThroughAVoter(t *testing.T) {
 	handler := New(part.local, w.env.Log).Handler()
 	part.serve(ForSocket(handler))
 
-	if _, err := part.volumes.CreateVolume(t.Context(), &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: 1 << 20, Replicas: 1}); err != nil {
+	if _, err := part.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "v"}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 1},
+	}); err != nil {
 		t.Fatal(err)
 	}
-	list, err := part.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
-	if err != nil || len(list.GetVolumes()) != 1 {
+	list, err := client.List[*argonv1.Volume](t.Context(), part.client, "", nil)
+	if err != nil || len(list) != 1 {
 		t.Errorf("ListVolumes() = %v, %v", list, err)
 	}
-	_, err = part.volumes.GetVolume(t.Context(), &argonv1.GetVolumeRequest{Name: "x"})
+	_, err = client.Get[*argonv1.Volume](t.Context(), part.client, "x")
 	if connect.CodeOf(err) != connect.CodeNotFound || !strings.Contains(resourcetest.Describe(err), "[LIST volume]") {
 		t.Errorf("GetVolume of a missing volume: %v", err)
 	}
@@ -91,7 +94,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	if err != nil || status.GetServer().GetMeta().GetName() != "b" {
 		t.Errorf("Status() without a voter = %v, %v", status, err)
 	}
-	_, err = part.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
+	_, err = client.List[*argonv1.Volume](t.Context(), part.client, "", nil)
 	if connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("ListVolumes without a voter: %v, want Unavailable", err)
 	}

@@ -24,15 +24,15 @@ func TestCreateMachineFromURL(t *testing.T) {
 	defer origin.Close()
 	create := func(name, url string) (imported bool, err error) {
 		stream, err := w.machines.CreateMachineFromUrl(t.Context(), &argonv1.CreateMachineFromUrlRequest{
-			Url: url, Machine: &argonv1.CreateMachineRequest{Name: name, Stopped: true},
+			Url: url, Machine: &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{Stopped: true}},
 		})
 		w.must(err)
 		defer stream.Close()
-		var res *argonv1.CreateMachineResponse
+		var res *argonv1.Machine
 		for stream.Receive() {
-			imported, res = imported || stream.Msg().GetImported(), stream.Msg().GetResult()
+			imported, res = imported || stream.Msg().GetImported(), stream.Msg().GetMachine()
 		}
-		if stream.Err() == nil && !slices.Equal(res.GetMachine().GetVolumeNames(), []string{name}) {
+		if stream.Err() == nil && !slices.Equal(res.GetStatus().GetVolumeNames(), []string{name}) {
 			t.Errorf("%s: result = %v", name, res)
 		}
 		return imported, stream.Err()

@@ -8,6 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -25,7 +26,7 @@ func (w *fixture) loseServer(id string) {
 	w.must(w.view.Sync(w.t.Context()))
 	st := w.view.State()
 	for m := range st.MachinesOn(id) {
-		_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		_, err := w.store.Machines.Update(w.t.Context(), m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			m.Status.State, m.Status.Reason = argonv1.MachineState_MACHINE_STATE_PENDING, workload.HoldOf(st, m).Explain(st, m)
 			return nil
 		})
@@ -94,7 +95,10 @@ func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
 			return second(call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web", Force: true}))
 		},
 		func() error {
-			return second(call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", CreateDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: resource.MiB}}}))
+			return second(client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{
+				Name: "web",
+				Spec: &argonv1.MachineSpec{NewDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: resource.MiB}}},
+			}))
 		},
 		func() error {
 			return second(updateSpec[*argonv1.FloatingIP](w, "site", 0, &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "db"}}, "to"))
@@ -103,12 +107,16 @@ func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
 			return client.Delete[*argonv1.FloatingIP](w.t.Context(), w.client, "site")
 		},
 		func() error {
-			return second(call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true}))
+			return second(w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true}))
 		},
 	}
-	for _, request := range requests {
+	for _, request := range requests[:4] {
 		wantError(t, request(), connect.CodeFailedPrecondition, "CONFIRM_OFF server b")
 	}
+	site := catalog.Named(&w.view.State().FloatingIPs, "site") // It would prevent the removal too.
+	w.must(w.store.Txn().Delete(site).Commit(t.Context()))
+	wantError(t, requests[4](), connect.CodeFailedPrecondition, "CONFIRM_OFF server b")
+	w.must(w.store.Txn().CreateUnchecked(site).Commit(t.Context()))
 	wantError(t, second(call(t, w.servers.RemoveServer, &argonv1.RemoveServerRequest{Name: "b"})), connect.CodeFailedPrecondition, "may still be running")
 	const warning = "may still be running workload web"
 	if !w.hasWarning(warning) {
@@ -126,7 +134,7 @@ func TestUnfencedMachineWaitsForConfirmation(t *testing.T) {
 
 func TestAppWithUnreachableReplicasIsNotRemoved(t *testing.T) {
 	w, _ := fixtureWithApp(t)
-	w.updateVolume("data", func(v *argonv1.Volume) {
+	w.updateVolume("data", func(v *catalogv1.Volume) {
 		v.Epoch, v.Attachment = 1, &argonv1.Attachment{ServerId: "A", MachineId: "M"}
 		v.Replicas = []*argonv1.Replica{
 			{Id: 1, ServerId: "A", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC},
@@ -135,7 +143,7 @@ func TestAppWithUnreachableReplicasIsNotRemoved(t *testing.T) {
 	})
 	w.loseServer("A")
 	for _, err := range []error{
-		second(call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "db", Force: true})),
+		second(w.remove(&argonv1.DeleteResourceRequest{Kind: "app", Name: "db", Force: true})),
 		second(call(t, w.volumes.PromoteReplica, &argonv1.PromoteReplicaRequest{Volume: "data", Server: "b", AcceptLoss: true})),
 	} {
 		wantError(t, err, connect.CodeFailedPrecondition, "may still be running instance db")
@@ -153,12 +161,13 @@ func TestDefaultFailoverPolicy(t *testing.T) {
 		{argonv1.VolumeStore_VOLUME_STORE_LOCAL, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART, argonv1.FailoverPolicy_FAILOVER_POLICY_RESTART},
 	} {
 		name := fmt.Sprint("m", i)
-		w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: resource.MiB, Store: tt.store}))
-		res, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
-			Name: name, Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{name}, OnFailure: tt.given},
+		w.must(w.store.Volumes.Create(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Name: name}, SizeBytes: resource.MiB, Store: tt.store}))
+		res, err := w.create(&argonv1.Machine{
+			Meta: &argonv1.Meta{Name: name},
+			Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{name}, OnFailure: tt.given},
 		})
 		w.must(err)
-		if got := res.GetMachine().GetMachine().GetSpec().GetOnFailure(); got != tt.want {
+		if got := res.GetResource().GetMachine().GetSpec().GetOnFailure(); got != tt.want {
 			t.Errorf("%+v: got %v", tt, got)
 		}
 	}
@@ -173,7 +182,7 @@ func TestFloatingIPWaitsForTakeover(t *testing.T) {
 	w.markRunning("web", "A")
 	w.loseServer("B")
 	id := catalog.Named(&w.view.State().Machines, "web").GetMeta().GetId()
-	w.must(second(w.store.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+	w.must(second(w.store.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
 		m.Assignment.FormerServerId = "B"
 		return nil
 	})))
@@ -193,12 +202,12 @@ func TestAppCannotBecomeSingleton(t *testing.T) {
 	set := func(singleton bool) error {
 		spec := dbSpec()
 		spec.Singleton = singleton
-		return second(call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "db", Spec: spec}))
+		return second(client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "db", Fields: client.WholeSpec(), Spec: spec}))
 	}
 	w.must(set(false))
 	wantError(t, set(true), connect.CodeFailedPrecondition, "cannot become a singleton")
 	res, err := call(t, w.apps.RollBackApp, &argonv1.RollBackAppRequest{Name: "db"})
-	if err != nil || res.GetApp().GetApp().GetSpec().GetSingleton() {
+	if err != nil || res.GetApp().GetSpec().GetSingleton() {
 		t.Errorf("rollback = %v, %v; want an app that is not a singleton", res, err)
 	}
 }

@@ -44,12 +44,6 @@ type (
 
 type appHandler struct{ apps.Service }
 
-func (h appHandler) WatchApp(
-	ctx context.Context, req *argonv1.WatchAppRequest, stream *connect.ServerStream[argonv1.WatchAppResponse],
-) error {
-	return serverStream(ctx, req, stream, h.Service.WatchApp)
-}
-
 func (h appHandler) ReadAppLog(
 	ctx context.Context, req *argonv1.ReadAppLogRequest, stream *connect.ServerStream[argonv1.ReadAppLogResponse],
 ) error {
@@ -135,12 +129,6 @@ func (h imageHandler) PullImage(
 }
 
 type machineHandler struct{ machines.Service }
-
-func (h machineHandler) WatchMachine(
-	ctx context.Context, req *argonv1.WatchMachineRequest, stream *connect.ServerStream[argonv1.WatchMachineResponse],
-) error {
-	return serverStream(ctx, req, stream, h.Service.WatchMachine)
-}
 
 func (h machineHandler) Console(
 	ctx context.Context, stream *connect.BidiStream[argonv1.ConsoleRequest, argonv1.ConsoleResponse],
@@ -241,12 +229,6 @@ func (h serverHandler) Diagnose(
 }
 
 type volumeHandler struct{ volumes.Service }
-
-func (h volumeHandler) WatchVolume(
-	ctx context.Context, req *argonv1.WatchVolumeRequest, stream *connect.ServerStream[argonv1.WatchVolumeResponse],
-) error {
-	return serverStream(ctx, req, stream, h.Service.WatchVolume)
-}
 
 func (h volumeHandler) ConnectVolume(
 	ctx context.Context, req *argonv1.ConnectVolumeRequest, stream *connect.ServerStream[argonv1.ConnectVolumeResponse],

@@ -27,7 +27,7 @@ func TestHostAddresses(t *testing.T) {
 	tooNear := lan("lab", "10.91.0.1-10.91.0.9")
 	w.must(lan("lab", "10.91.0.100-10.91.0.109"))
 	asks := func(name, ip string) error {
-		_, err := call(t, w.machines.CreateMachine, machineInNetworks(name, "lab="+ip))
+		_, err := w.create(machineInNetworks(name, "lab="+ip))
 		return err
 	}
 	for what, tc := range map[string]struct {

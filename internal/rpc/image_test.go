@@ -9,6 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
@@ -70,10 +71,10 @@ func TestRemoveImageWithManyClones(t *testing.T) {
 	const many = 300
 	txn := w.store.Txn()
 	for i := range many {
-		txn.Create(&argonv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: resource.MiB, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
+		txn.Create(&catalogv1.Volume{Meta: &argonv1.Meta{Name: fmt.Sprint("v", i)}, SizeBytes: resource.MiB, Base: &argonv1.Base{ImageId: debian.GetMeta().GetId()}})
 	}
 	w.must(txn.Commit(t.Context()))
-	res, err := call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian", Flatten: true})
+	res, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "image", Name: "debian", Flatten: true})
 	if err != nil || len(res.GetWaitsFor()) != many {
 		t.Errorf("waits for %d volumes, %v", len(res.GetWaitsFor()), err)
 	}

@@ -1,19 +1,22 @@
 package rpc
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestImageSourceHidesCredentials(t *testing.T) {
 	const source, want = "https://user:secret@example.org/a.img", "https://xxxxx@example.org/a.img"
 	w := newFixture(t)
-	upload := func(header *argonv1.ImportImageRequest_Header) (image *argonv1.Image, err error) {
+	upload := func(header *argonv1.ImportImageRequest_Header) (image *catalogv1.Image, err error) {
 		stream := opened(w.images.ImportImage(t.Context()))
 		defer stream.CloseResponse()
 		_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
@@ -22,7 +25,7 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 		for image == nil && err == nil {
 			var res *argonv1.ImportImageResponse
 			res, err = stream.Receive()
-			image = res.GetImage()
+			image, _ = w.store.Images.Get(t.Context(), res.GetImage().GetMeta().GetId())
 		}
 		return image, err
 	}
@@ -35,16 +38,16 @@ func TestImageSourceHidesCredentials(t *testing.T) {
 
 	// Even if the image's record contains a source URL with a password, the API does not return the
 	// password.
-	_, err = w.store.Images.Update(t.Context(), image.GetMeta().GetId(), func(i *argonv1.Image) error {
+	_, err = w.store.Images.Update(t.Context(), image.GetMeta().GetId(), func(i *catalogv1.Image) error {
 		i.Source = source
 		return nil
 	})
 	w.must(err)
-	list, err := call(t, w.images.ListImages, &argonv1.ListImagesRequest{})
+	list, err := client.List[*argonv1.Image](t.Context(), w.client, "", nil)
 	w.must(err)
-	one, err := call(t, w.images.GetImage, &argonv1.GetImageRequest{Name: "new"})
+	one, err := client.Get[*argonv1.Image](t.Context(), w.client, "new")
 	w.must(err)
-	if got := list.String() + one.String(); strings.Count(got, want) != 2 {
+	if got := fmt.Sprint(list) + one.String(); strings.Count(got, want) != 2 {
 		t.Errorf("got %s", got)
 	}
 }

@@ -13,7 +13,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
@@ -55,11 +57,11 @@ func populate(w *fixture) {
 		if name == "c" {
 			state = argonv1.MachineState_MACHINE_STATE_FAILED
 		}
-		txn.Create(&argonv1.Machine{
+		txn.Create(&catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: "M" + name, Name: name, Labels: labels}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V" + name}},
-			Assignment: &argonv1.Assignment{ServerId: at}, Status: &argonv1.MachineStatus{State: state},
+			Assignment: &catalogv1.Assignment{ServerId: at}, Status: &catalogv1.MachineStatus{State: state},
 		})
-		txn.Create(&argonv1.Volume{
+		txn.Create(&catalogv1.Volume{
 			Meta: &argonv1.Meta{Id: "V" + name, Name: name}, Epoch: 1, DesiredReplicas: 1,
 			Replicas: []*argonv1.Replica{{Id: 1, ServerId: at, State: resourcetest.InSync}},
 			Snapshots: []*argonv1.Snapshot{
@@ -67,8 +69,8 @@ func populate(w *fixture) {
 				{Id: 10, Name: "tue", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY},
 			},
 		})
-		txn.Create(&argonv1.Image{Meta: &argonv1.Meta{Id: "I" + name, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: at, Ready: true}}})
-		txn.Create(&argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "C" + name, Name: name}, MachineId: "M" + name, State: argonv1.CheckpointState_CHECKPOINT_STATE_READY})
+		txn.Create(&catalogv1.Image{Meta: &argonv1.Meta{Id: "I" + name, Name: name}, Copies: []*argonv1.ImageCopy{{ServerId: at, Ready: true}}})
+		txn.Create(&catalogv1.Checkpoint{Meta: &argonv1.Meta{Id: "C" + name, Name: name}, MachineId: "M" + name, State: argonv1.CheckpointState_CHECKPOINT_STATE_READY})
 	}
 	w.must(txn.Commit(w.t.Context()))
 }
@@ -106,17 +108,16 @@ func TestListsByPages(t *testing.T) {
 	w := newFixture(t)
 	populate(w)
 	const size = 2
-	machines := func(req *argonv1.ListMachinesRequest) string {
-		req.PageSize = size
-		return listNames(t, w.machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines, func(v *argonv1.MachineView) string { return v.GetMachine().GetMeta().GetName() })
+	lister := func(kind string) func(*argonv1.ListResourcesRequest) string {
+		return func(req *argonv1.ListResourcesRequest) string {
+			req.Kind, req.PageSize = kind, size
+			name := func(r *argonv1.Resource) string { return schema.Unwrap(r).GetMeta().GetName() }
+			return listNames(t, w.client.Resources.ListResources, req, (*argonv1.ListResourcesResponse).GetResources, name)
+		}
 	}
-	volumes := func(req *argonv1.ListVolumesRequest) string {
-		req.PageSize = size
-		return listNames(t, w.volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes, func(v *argonv1.VolumeView) string { return v.GetVolume().GetMeta().GetName() })
-	}
-	images := func(req *argonv1.ListImagesRequest) string {
-		req.PageSize = size
-		return listNames(t, w.images.ListImages, req, (*argonv1.ListImagesResponse).GetImages, func(v *argonv1.Image) string { return v.GetMeta().GetName() })
+	machines, volumes, images := lister("machine"), lister("volume"), lister("image")
+	where := func(path, values string) *argonv1.ListResourcesRequest {
+		return &argonv1.ListResourcesRequest{Filter: map[string]string{path: values}}
 	}
 	snapshots := func(req *argonv1.ListSnapshotsRequest) string {
 		req.PageSize = size
@@ -127,19 +128,20 @@ func TestListsByPages(t *testing.T) {
 		return listNames(t, w.servers.ListServers, req, (*argonv1.ListServersResponse).GetServers, func(v *argonv1.ServerView) string { return v.GetServer().GetMeta().GetId() })
 	}
 	for i, tt := range []struct{ got, want string }{
-		{machines(&argonv1.ListMachinesRequest{}), "a a-1 ab b c"},
-		{machines(&argonv1.ListMachinesRequest{NamePrefix: "a"}), "a a-1 ab"},
-		{machines(&argonv1.ListMachinesRequest{NamePrefix: "d"}), ""},
-		{machines(&argonv1.ListMachinesRequest{States: []argonv1.MachineState{argonv1.MachineState_MACHINE_STATE_FAILED}}), "c"},
-		{machines(&argonv1.ListMachinesRequest{Labels: map[string]string{"n": "1"}}), "a ab"},
-		{machines(&argonv1.ListMachinesRequest{Server: "none"}), `not_found: server "none" does not exist [LIST server]`},
-		{machines(&argonv1.ListMachinesRequest{Server: "a"}), "a a-1 ab c"},
-		{volumes(&argonv1.ListVolumesRequest{}), "a a-1 ab b c"},
-		{volumes(&argonv1.ListVolumesRequest{Machine: "b"}), "b"},
-		{volumes(&argonv1.ListVolumesRequest{Server: "b"}), "b"},
-		{volumes(&argonv1.ListVolumesRequest{Healths: []argonv1.VolumeHealth{argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING}}), ""},
-		{images(&argonv1.ListImagesRequest{}), "a a-1 ab b c"},
-		{images(&argonv1.ListImagesRequest{Server: "b"}), "b"},
+		{machines(&argonv1.ListResourcesRequest{}), "a a-1 ab b c"},
+		{machines(&argonv1.ListResourcesRequest{NamePrefix: "a"}), "a a-1 ab"},
+		{machines(&argonv1.ListResourcesRequest{NamePrefix: "d"}), ""},
+		{machines(where("status.state", "paused,failed")), "c"},
+		{machines(where("status.guest", "")), `invalid_argument: invalid filter: Machine has no field "status.guest" with a simple value`},
+		{machines(&argonv1.ListResourcesRequest{Selector: map[string]string{"n": "1"}}), "a ab"},
+		{machines(where("status.server_name", "none")), `not_found: server "none" does not exist [LIST server]`},
+		{machines(where("status.server_name", "a")), "a a-1 ab c"},
+		{volumes(&argonv1.ListResourcesRequest{}), "a a-1 ab b c"},
+		{volumes(where("status.machine", "b")), "b"},
+		{volumes(where("status.servers", "b")), "b"},
+		{volumes(where("status.health", "removing")), ""},
+		{images(&argonv1.ListResourcesRequest{}), "a a-1 ab b c"},
+		{images(where("status.servers", "b")), "b"},
 		{snapshots(&argonv1.ListSnapshotsRequest{}), "a/mon a/tue a-1/mon a-1/tue ab/mon ab/tue b/mon b/tue c/mon c/tue"},
 		{snapshots(&argonv1.ListSnapshotsRequest{Machine: "b"}), "b/mon b/tue"},
 		{snapshots(&argonv1.ListSnapshotsRequest{NamePrefix: "m"}), "a/mon a-1/mon ab/mon b/mon c/mon"},
@@ -149,7 +151,7 @@ func TestListsByPages(t *testing.T) {
 			t.Errorf("%d: got %q, want %q", i, tt.got, tt.want)
 		}
 	}
-	_, err := call(t, w.machines.ListMachines, &argonv1.ListMachinesRequest{PageToken: "%"})
+	_, err := client.Find[*argonv1.Machine](t.Context(), w.client, &argonv1.ListResourcesRequest{PageToken: "%"})
 	wantError(t, err, connect.CodeInvalidArgument, "invalid page token")
 }
 
@@ -157,22 +159,22 @@ func TestListsByPages(t *testing.T) {
 func TestPagesSurviveChanges(t *testing.T) {
 	w := newFixture(t)
 	populate(w)
-	req := &argonv1.ListMachinesRequest{PageSize: 2}
-	one, err := call(t, w.machines.ListMachines, req)
+	req := &argonv1.ListResourcesRequest{Kind: "machine", PageSize: 2}
+	one, err := call(t, w.client.Resources.ListResources, req)
 	w.must(err)
-	last := one.GetMachines()[1].GetMachine()
+	last := w.stored(one.GetResources()[1].GetMachine())
 	w.must(w.env.Store.Machines.Delete(t.Context(), last))
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-0"}}))
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "a-2"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Name: "a-0"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Name: "a-2"}}))
 	req.PageToken = one.GetNextPageToken()
-	two, err := call(t, w.machines.ListMachines, req)
+	two, err := call(t, w.client.Resources.ListResources, req)
 	w.must(err)
-	if got := collectNames(two.GetMachines()); !slices.Equal(got, []string{"a-2", "ab"}) {
+	if got := collectNames(two.GetResources()); !slices.Equal(got, []string{"a-2", "ab"}) {
 		t.Errorf("after %s: %v", last.GetMeta().GetName(), got)
 	}
 }
 
-func collectNames(views []*argonv1.MachineView) (names []string) {
+func collectNames(views []*argonv1.Resource) (names []string) {
 	for _, v := range views {
 		names = append(names, v.GetMachine().GetMeta().GetName())
 	}

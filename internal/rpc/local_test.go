@@ -6,7 +6,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 )
@@ -15,27 +17,30 @@ import (
 func TestLocalVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	create := func(m *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
-		m.Store, m.SizeBytes = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 10*resource.MiB
-		return call(t, w.volumes.CreateVolume, m)
+	create := func(m *argonv1.Volume) (*argonv1.CreateResourceResponse, error) {
+		m.Spec.Store, m.Spec.SizeBytes = argonv1.VolumeStore_VOLUME_STORE_LOCAL, 10*resource.MiB
+		return w.create(m)
 	}
-	res, err := create(&argonv1.CreateVolumeRequest{Name: "scratch", On: "b"})
+	res, err := create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "scratch"}, Spec: &argonv1.VolumeSpec{On: "b"}})
 	w.must(err)
-	v := res.GetVolume()
-	if r := v.GetVolume().GetReplicas(); len(r) != 1 || resource.ServerName(w.view.State(), r[0].GetServerId()) != "b" || v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(res.GetWarnings()) > 0 {
+	v := res.GetResource().GetVolume()
+	if r := v.GetStatus().GetReplicas(); len(r) != 1 || resource.ServerName(w.view.State(), r[0].GetServerId()) != "b" || v.GetStatus().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY || len(res.GetWarnings()) > 0 {
 		t.Errorf("got %v", res)
 	}
-	for what, m := range map[string]*argonv1.CreateVolumeRequest{
-		"cannot be replicated":                       {Name: "x", Replicas: 2},
-		"cannot be cloned from an image":             {Name: "x", Image: "debian"},
-		"cannot be cloned from an image or snapshot": {Name: "x", SnapshotVolume: "scratch", Snapshot: "s"},
+	for what, m := range map[string]*argonv1.Volume{
+		"cannot be replicated":           {Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{Replicas: 2}},
+		"cannot be cloned from an image": {Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{Image: "debian"}},
+		"cannot be cloned from an image or snapshot": {
+			Meta: &argonv1.Meta{Name: "x"},
+			Spec: &argonv1.VolumeSpec{SnapshotVolume: "scratch", Snapshot: "s"},
+		},
 	} {
 		_, err := create(m)
 		wantError(t, err, connect.CodeInvalidArgument, what)
 	}
-	_, err = create(&argonv1.CreateVolumeRequest{Name: "x", On: "nowhere"})
+	_, err = create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{On: "nowhere"}})
 	wantError(t, err, connect.CodeNotFound, "nowhere")
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", SizeBytes: resource.MiB, On: "b"})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB, On: "b"}})
 	wantError(t, err, connect.CodeInvalidArgument, "only for a local volume")
 	_, err = call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Volume: "scratch", Name: "s"})
 	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
@@ -45,13 +50,13 @@ func TestLocalVolumes(t *testing.T) {
 	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 	_, err = call(t, w.servers.DrainServer, &argonv1.DrainServerRequest{Name: "b", Evacuate: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume scratch is local to it")
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "db", Spec: &argonv1.MachineSpec{VolumeIds: []string{"scratch"}}})
+	_, err = w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "db"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"scratch"}}})
 	w.must(err)
 	st, err := w.env.CurrentState(t.Context())
 	w.must(err)
 	m, _ := resource.ByName(&st.Machines, "db")
-	_, err = w.store.Machines.Update(t.Context(), m.GetMeta().GetId(), func(m *argonv1.Machine) error {
-		m.Assignment.ServerId, m.Assignment.Epoch = v.GetVolume().GetReplicas()[0].GetServerId(), 1
+	_, err = w.store.Machines.Update(t.Context(), m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
+		m.Assignment.ServerId, m.Assignment.Epoch = v.GetStatus().GetReplicas()[0].GetServerId(), 1
 		return nil
 	})
 	w.must(err)
@@ -67,10 +72,10 @@ func TestLocalVolumes(t *testing.T) {
 	if costs := strings.Join(apiview.RemovalRisks(st, b), "\n"); !strings.Contains(costs, "cannot be restarted, because local disks are lost: machine db") || strings.Contains(costs, "elsewhere") {
 		t.Errorf("unexpected removal risks:\n%s", costs)
 	}
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "db", KeepVolumes: true, Force: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "db", KeepVolumes: true, Force: true})
 	w.must(err)
-	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "scratch", SizeBytes: 20 * resource.MiB})
+	_, err = client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "scratch", Spec: &argonv1.VolumeSpec{SizeBytes: 20 * resource.MiB}})
 	w.must(err)
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "scratch"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "scratch"})
 	w.must(err)
 }

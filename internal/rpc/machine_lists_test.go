@@ -7,11 +7,16 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/shares"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // disksOf returns the names of a machine's volumes, without pending detachments.
@@ -54,13 +59,21 @@ func TestApplyChangesDisksAndNICs(t *testing.T) {
 	}
 	w.root.fails("is a disk of machine web", "PlanApply", "%s", document("volumeIds: [web]"))
 	w.root.fails("specified twice", "PlanApply", "%s", document("volumeIds: [a, a]"))
-	w.root.fails("last disk", "SetMachine", `{"name": "m", "updateMask": "volumeIds"}`)
-	w.root.fails("not both", "SetMachine", `{"name": "m", "spec": {"volumeIds": ["m"]}, "attach": ["a"]}`)
+	w.root.fails("last disk", "UpdateMachine", `{"name": "m", "detach": ["m"]}`)
+	both := &client.Change{Name: "m", Fields: []string{"volume_ids"}, Devices: &client.Devices{Attach: []string{"a"}}}
+	wantError(t, second(client.Set[*argonv1.Machine](t.Context(), w.client, both)), connect.CodeInvalidArgument, "not both")
 
-	w.root.ok("SetMachine", `{"name": "m", "boot": "m-firmware"}`) // It stands for a CD.
+	w.root.ok("UpdateMachine", `{"name": "m", "volumeIds": ["m-firmware", "m"]}`) // It stands for a CD.
 	w.root.ok("StartMachine", `{"name": "m"}`)
-	w.root.ok("SetMachine", `{"name": "m", "spec": {"firmware": "FIRMWARE_UEFI", "volumeIds": ["m", "a", "b"]}}`)
+	w.root.ok("UpdateMachine", `{"name": "m", "spec": {"firmware": "FIRMWARE_UEFI", "volumeIds": ["m", "a", "b"]}}`)
 	w.root.fails("order of disks can only be changed while it is stopped", "PlanApply", "%s", document("volumeIds: [b, a]"))
+
+	w.must(second(w.store.Machines.Update(t.Context(), w.root.ok("GetMachine", `{"name": "m"}`).get("id"), func(m *catalogv1.Machine) error {
+		m.Assignment.ServerId = "A"
+		return nil
+	})))
+	w.root.ok("UpdateMachine", `{"name": "m", "detach": ["a", "b"]}`) // The guest has yet to release them.
+	w.root.fails("last disk", "UpdateMachine", `{"name": "m", "detach": ["m"]}`)
 }
 
 func TestInterruptedShareRemovalIncludesTheVolume(t *testing.T) {
@@ -76,7 +89,7 @@ func TestInterruptedShareRemovalIncludesTheVolume(t *testing.T) {
 	defer removal.Wait()
 	defer cancel()
 	removal.Go(func() {
-		_, _ = shares.Service{Env: w.env}.RemoveShare(ctx, &argonv1.RemoveShareRequest{Name: "files", AcceptLoss: true})
+		_, _ = standard.For(w.env, shares.Kind()).DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "share", Name: "files", AcceptLoss: true})
 	})
 	st, err := w.env.Await(ctx, func(st *catalog.State) bool {
 		return catalog.Named(&st.Apps, "files").GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING

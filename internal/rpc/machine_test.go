@@ -16,8 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/servers"
@@ -32,7 +34,7 @@ func disk(size int) []byte {
 }
 
 // importImage uploads an image in chunks and returns the imported image.
-func (w *fixture) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*argonv1.Image, error) {
+func (w *fixture) importImage(header *argonv1.ImportImageRequest_Header, data []byte) (*catalogv1.Image, error) {
 	w.t.Helper()
 	stream := opened(w.images.ImportImage(w.t.Context()))
 	_ = stream.Send(&argonv1.ImportImageRequest{Part: &argonv1.ImportImageRequest_Header_{Header: header}})
@@ -49,7 +51,7 @@ func (w *fixture) importImage(header *argonv1.ImportImageRequest_Header, data []
 			return nil, err
 		}
 		if res.GetImage() != nil {
-			return res.GetImage(), nil
+			return w.store.Images.Get(w.t.Context(), res.GetImage().GetMeta().GetId())
 		}
 	}
 }
@@ -96,10 +98,10 @@ func TestImages(t *testing.T) {
 		t.Errorf("fetched image differs from the imported one; stream error: %v", stream.Err())
 	}
 
-	_, err = call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "image", Name: "debian"})
 	w.must(err)
-	list, err := call(t, w.images.ListImages, &argonv1.ListImagesRequest{})
-	if err != nil || len(list.GetImages()) != 0 {
+	list, err := client.List[*argonv1.Image](t.Context(), w.client, "", nil)
+	if err != nil || len(list) != 0 {
 		t.Errorf("ListImages after removal = %v, %v; want none", list, err)
 	}
 }
@@ -108,7 +110,7 @@ func TestImageInUse(t *testing.T) {
 	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB))
 	w.must(err)
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Image: "debian"})
+	_, err = w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{Image: "debian"}})
 	w.must(err)
 	w.agents()
 	_, err = w.env.Await(t.Context(), func(st *catalog.State) bool {
@@ -116,27 +118,27 @@ func TestImageInUse(t *testing.T) {
 		return volumes.ReplicasSettled(st, v)
 	})
 	w.must(err)
-	_, err = call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "image", Name: "debian"})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume web is based on image debian")
 
-	res, err := call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian", Flatten: true})
+	res, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "image", Name: "debian", Flatten: true})
 	w.must(err)
-	view, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
+	view, err := client.Get[*argonv1.Volume](t.Context(), w.client, "web")
 	w.must(err)
-	if len(res.GetWaitsFor()) != 1 || !view.GetVolume().GetVolume().GetBase().GetFlattening() || len(view.GetVolume().GetActivity()) != 2 {
+	if len(res.GetWaitsFor()) != 1 || !view.GetStatus().GetFlattening() || len(view.GetStatus().GetActivity()) != 2 {
 		t.Errorf("flatten: waiting for %v, volume %v", res.GetWaitsFor(), view)
 	}
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "x", Image: "debian"})
+	_, err = w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "x"}, Spec: &argonv1.VolumeSpec{Image: "debian"}})
 	wantError(t, err, connect.CodeFailedPrecondition, "being removed")
 
 	// Simulate that the agents have finished flattening the volume, and that the leader has
 	// recorded the result.
-	_, err = w.store.Volumes.Update(t.Context(), view.GetVolume().GetVolume().GetMeta().GetId(), func(v *argonv1.Volume) error {
+	_, err = w.store.Volumes.Update(t.Context(), view.GetMeta().GetId(), func(v *catalogv1.Volume) error {
 		v.Base = nil
 		return nil
 	})
 	w.must(err)
-	_, err = call(t, w.images.RemoveImage, &argonv1.RemoveImageRequest{Name: "debian"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "image", Name: "debian"})
 	wantError(t, err, 0, "")
 }
 
@@ -144,66 +146,66 @@ func TestMachines(t *testing.T) {
 	w := newFixture(t)
 	_, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(2*resource.MiB+512))
 	w.must(err)
-	create := func(change func(*argonv1.CreateMachineRequest)) (*argonv1.CreateMachineResponse, error) {
-		req := &argonv1.CreateMachineRequest{Name: "web", Image: "debian", Spec: &argonv1.MachineSpec{Ports: ports(8080, 80)}}
+	create := func(change func(*argonv1.Machine)) (*argonv1.CreateResourceResponse, error) {
+		req := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{Image: "debian", Ports: ports(8080, 80)}}
 		change(req)
-		return call(t, w.machines.CreateMachine, req)
+		return w.create(req)
 	}
-	res, err := create(func(*argonv1.CreateMachineRequest) {})
+	res, err := create(func(*argonv1.Machine) {})
 	w.must(err)
-	m := res.GetMachine()
-	if m.GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(m.GetVolumeNames()) != 1 || m.GetVolumeNames()[0] != "web" {
+	m := res.GetResource().GetMachine()
+	if m.GetStatus().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || len(m.GetStatus().GetVolumeNames()) != 1 || m.GetStatus().GetVolumeNames()[0] != "web" {
 		t.Errorf("got %v", m)
 	}
-	v, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})
-	if err != nil || v.GetVolume().GetVolume().GetSizeBytes() != 3*resource.MiB {
+	v, err := client.Get[*argonv1.Volume](t.Context(), w.client, "web")
+	if err != nil || v.GetStatus().GetSizeBytes() != 3*resource.MiB {
 		t.Errorf("boot disk: %v, %v", v, err)
 	}
 	w.agents()
 	for says, c := range map[string]struct {
 		code   connect.Code
-		change func(*argonv1.CreateMachineRequest)
+		change func(*argonv1.Machine)
 	}{
-		`"web" already exists`: {connect.CodeAlreadyExists, func(*argonv1.CreateMachineRequest) {}},
-		"published by":         {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name = "x" }},
-		`image "none"`:         {connect.CodeNotFound, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.Image = "x", nil, "none" }},
-		"disk of machine": {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) {
-			r.Name, r.Spec.Ports, r.Image, r.Spec.VolumeIds = "x", nil, "", []string{"web"}
+		`"web" already exists`: {connect.CodeAlreadyExists, func(*argonv1.Machine) {}},
+		"published by":         {connect.CodeFailedPrecondition, func(r *argonv1.Machine) { r.Meta.Name = "x" }},
+		`image "none"`:         {connect.CodeNotFound, func(r *argonv1.Machine) { r.Meta.Name, r.Spec.Ports, r.Spec.Image = "x", nil, "none" }},
+		"disk of machine": {connect.CodeFailedPrecondition, func(r *argonv1.Machine) {
+			r.Meta.Name, r.Spec.Ports, r.Spec.Image, r.Spec.VolumeIds = "x", nil, "", []string{"web"}
 		}},
-		`volume "none"`: {connect.CodeNotFound, func(r *argonv1.CreateMachineRequest) {
-			r.Name, r.Spec.Ports, r.Image, r.Spec.VolumeIds = "x", nil, "", []string{"none"}
+		`volume "none"`: {connect.CodeNotFound, func(r *argonv1.Machine) {
+			r.Meta.Name, r.Spec.Ports, r.Spec.Image, r.Spec.VolumeIds = "x", nil, "", []string{"none"}
 		}},
-		"memory free": {connect.CodeResourceExhausted, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.Spec.MemoryBytes = "x", nil, 1<<40 }},
-		"KVM": {connect.CodeResourceExhausted, func(r *argonv1.CreateMachineRequest) {
-			r.Name, r.Spec.Ports, r.Spec.Acceleration = "x", nil, argonv1.Acceleration_ACCELERATION_KVM
+		"memory free": {connect.CodeResourceExhausted, func(r *argonv1.Machine) { r.Meta.Name, r.Spec.Ports, r.Spec.MemoryBytes = "x", nil, 1<<40 }},
+		"KVM": {connect.CodeResourceExhausted, func(r *argonv1.Machine) {
+			r.Meta.Name, r.Spec.Ports, r.Spec.Acceleration = "x", nil, argonv1.Acceleration_ACCELERATION_KVM
 		}},
-		"too small for image": {connect.CodeInvalidArgument, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports, r.DiskBytes = "x", nil, resource.MiB }},
-		"server a for API":    {connect.CodeFailedPrecondition, func(r *argonv1.CreateMachineRequest) { r.Name, r.Spec.Ports = "x", ports(7440, 1) }},
+		"too small for image": {connect.CodeInvalidArgument, func(r *argonv1.Machine) { r.Meta.Name, r.Spec.Ports, r.Spec.DiskBytes = "x", nil, resource.MiB }},
+		"server a for API":    {connect.CodeFailedPrecondition, func(r *argonv1.Machine) { r.Meta.Name, r.Spec.Ports = "x", ports(7440, 1) }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, says)
-		if _, err := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "x"}); connect.CodeOf(err) != connect.CodeNotFound {
+		if _, err := client.Get[*argonv1.Machine](t.Context(), w.client, "x"); connect.CodeOf(err) != connect.CodeNotFound {
 			t.Errorf("%s: GetMachine after a failed create: %v, want not found", says, err)
 		}
 	}
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "web"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "web"})
 	wantError(t, err, connect.CodeFailedPrecondition, "machine web")
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web"})
 	wantError(t, err, connect.CodeFailedPrecondition, "--force")
 
 	stopped, err := call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
-	if err != nil || stopped.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_STOPPED || stopped.GetMachine().GetMachine().GetRun().GetForceStop() {
+	if err != nil || stopped.GetMachine().GetStatus().GetDesired() != argonv1.DesiredState_DESIRED_STATE_STOPPED || w.stored(stopped.GetMachine()).GetRun().GetForceStop() {
 		t.Errorf("StopMachine = %v, %v", stopped, err)
 	}
 	started, err := call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
-	if err != nil || started.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if err != nil || started.GetMachine().GetStatus().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		t.Errorf("StartMachine = %v, %v", started, err)
 	}
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true})
 	w.must(err)
 	for _, err := range []error{
-		second(call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "web"})),
-		second(call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "web"})),
+		second(client.Get[*argonv1.Machine](t.Context(), w.client, "web")),
+		second(client.Get[*argonv1.Volume](t.Context(), w.client, "web")),
 	} {
 		wantError(t, err, connect.CodeNotFound, "web")
 	}
@@ -214,13 +216,16 @@ func second[T any](_ T, err error) error { return err }
 func TestKeepVolumes(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "db", Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true})
+	_, err = w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "db"},
+		Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{"data"}},
+	})
 	w.must(err)
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "db", KeepVolumes: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "db", KeepVolumes: true})
 	w.must(err)
-	_, err = call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "data"})
+	_, err = client.Get[*argonv1.Volume](t.Context(), w.client, "data")
 	wantError(t, err, 0, "")
 }
 
@@ -229,26 +234,32 @@ func TestKeepVolumes(t *testing.T) {
 func TestConcurrentClaims(t *testing.T) {
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
 	_, err = w.importImage(&argonv1.ImportImageRequest_Header{Name: "debian"}, disk(resource.MiB))
 	w.must(err)
-	for what, req := range map[string]func(i int) *argonv1.CreateMachineRequest{
-		"volume": func(i int) *argonv1.CreateMachineRequest {
-			return &argonv1.CreateMachineRequest{Name: fmt.Sprintf("v%d", i), Spec: &argonv1.MachineSpec{VolumeIds: []string{"data"}}, Stopped: true}
+	for what, req := range map[string]func(i int) *argonv1.Machine{
+		"volume": func(i int) *argonv1.Machine {
+			return &argonv1.Machine{
+				Meta: &argonv1.Meta{Name: fmt.Sprintf("v%d", i)},
+				Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{"data"}},
+			}
 		},
-		"port": func(i int) *argonv1.CreateMachineRequest {
-			return &argonv1.CreateMachineRequest{Name: fmt.Sprintf("p%d", i), Image: "debian", Spec: &argonv1.MachineSpec{Ports: ports(80, 80)}, Stopped: true}
+		"port": func(i int) *argonv1.Machine {
+			return &argonv1.Machine{
+				Meta: &argonv1.Meta{Name: fmt.Sprintf("p%d", i)},
+				Spec: &argonv1.MachineSpec{Image: "debian", Stopped: true, Ports: ports(80, 80)},
+			}
 		},
-		"name": func(int) *argonv1.CreateMachineRequest {
-			return &argonv1.CreateMachineRequest{Name: "same", Image: "debian", Stopped: true}
+		"name": func(int) *argonv1.Machine {
+			return &argonv1.Machine{Meta: &argonv1.Meta{Name: "same"}, Spec: &argonv1.MachineSpec{Image: "debian", Stopped: true}}
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
 			var wg sync.WaitGroup
 			errs := make([]error, 6)
 			for i := range errs {
-				wg.Go(func() { _, errs[i] = call(t, w.machines.CreateMachine, req(i)) })
+				wg.Go(func() { _, errs[i] = w.create(req(i)) })
 			}
 			wg.Wait()
 			won := 0
@@ -270,7 +281,7 @@ func TestConcurrentClaims(t *testing.T) {
 // console creates machine M on a server and opens its console.
 func (w *fixture) console(serverID string) *connect.BidiStreamForClientSimple[argonv1.ConsoleRequest, argonv1.ConsoleResponse] {
 	w.t.Helper()
-	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: serverID}}))
+	w.must(w.store.Machines.Create(w.t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: serverID}}))
 	return opened(w.machines.Console(w.t.Context()))
 }
 
@@ -325,14 +336,14 @@ func TestConsoleOfAnotherServer(t *testing.T) {
 
 func TestConsoleUnavailable(t *testing.T) {
 	for name, c := range map[string]struct {
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		code    connect.Code
 		says    string
 	}{
-		"no machine":      {&argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}, connect.CodeNotFound, "web"},
-		"not running":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "[START machine web]"},
-		"not started yet": {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}}, connect.CodeFailedPrecondition, "yet"},
-		"server down":     {&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
+		"no machine":      {&catalogv1.Machine{Meta: &argonv1.Meta{Name: "other"}}, connect.CodeNotFound, "web"},
+		"not running":     {&catalogv1.Machine{Meta: &argonv1.Meta{Name: "web"}}, connect.CodeFailedPrecondition, "[START machine web]"},
+		"not started yet": {&catalogv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"}}, connect.CodeFailedPrecondition, "yet"},
+		"server down":     {&catalogv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "Z"}}, connect.CodeUnavailable, "down"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t)
@@ -368,7 +379,7 @@ func TestEvents(t *testing.T) {
 func TestNoQuorum(t *testing.T) {
 	w := newFixture(t)
 	w.etcd.Stop()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "v", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "v"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	wantError(t, err, connect.CodeUnavailable, "no quorum")
 	status, err := call(t, w.cluster.Status, &argonv1.StatusRequest{})
 	if err != nil || status.GetState() != argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM || len(status.GetServers()) != 2 {

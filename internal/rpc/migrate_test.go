@@ -8,18 +8,19 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // addRunningMachine records a machine that runs on server a, after applying the given changes.
-func (w *fixture) addRunningMachine(name string, change ...func(*argonv1.Machine)) *argonv1.Machine {
+func (w *fixture) addRunningMachine(name string, change ...func(*catalogv1.Machine)) *catalogv1.Machine {
 	w.t.Helper()
-	m := &argonv1.Machine{
+	m := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: 4 << 30},
-		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 3},
-		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 3, Acceleration: argonv1.Acceleration_ACCELERATION_TCG},
+		Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &catalogv1.Assignment{ServerId: "A", Epoch: 3},
+		Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "A", Epoch: 3, Acceleration: argonv1.Acceleration_ACCELERATION_TCG},
 	}
 	for _, c := range change {
 		c(m)
@@ -33,12 +34,12 @@ func TestMigrate(t *testing.T) {
 	w.addRunningMachine("web")
 	res, err := call(t, w.machines.MigrateMachine, &argonv1.MigrateMachineRequest{Name: "web", Timeout: durationpb.New(7 * time.Second)})
 	w.must(err)
-	mig := res.GetMachine().GetMachine().GetAssignment().GetMigration()
+	mig := res.GetMachine().GetStatus().GetMigration()
 	if mig.GetToServerId() != "B" || mig.GetEpoch() != 4 || mig.GetDeadline().AsTime().Sub(mig.GetSince().AsTime()).Seconds() != 7 {
 		t.Errorf("migration = %v", mig)
 	}
 	cancelled, err := call(t, w.machines.CancelMigration, &argonv1.CancelMigrationRequest{Name: "web"})
-	if err != nil || !cancelled.GetMachine().GetMachine().GetAssignment().GetMigration().GetCancel() {
+	if err != nil || !cancelled.GetMachine().GetStatus().GetMigration().GetCancel() {
 		t.Errorf("cancelled: %v, %v", cancelled, err)
 	}
 }
@@ -52,12 +53,12 @@ func TestMigrationIsRefused(t *testing.T) {
 	}))
 	for name, c := range map[string]struct {
 		to     string
-		change func(*argonv1.Machine)
+		change func(*catalogv1.Machine)
 		server func(*argonv1.Server) // applied to server b
 		code   connect.Code
 		says   string
 	}{
-		"an unknown machine":                 {change: func(m *argonv1.Machine) { m.Meta.Name = "other" }, code: connect.CodeNotFound, says: `"web"`},
+		"an unknown machine":                 {change: func(m *catalogv1.Machine) { m.Meta.Name = "other" }, code: connect.CodeNotFound, says: `"web"`},
 		"an unknown server":                  {to: "z", code: connect.CodeNotFound, says: `"z"`},
 		"the same server":                    {to: "a", code: connect.CodeFailedPrecondition, says: "already running there"},
 		"a server that is down":              {to: "down", code: connect.CodeFailedPrecondition, says: "the server is down"},
@@ -67,16 +68,16 @@ func TestMigrationIsRefused(t *testing.T) {
 		"a full server":                      {to: "b", server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeFailedPrecondition, says: "of memory free"},
 		"no memory for the overhead":         {to: "b", server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 41 << 30 / 9 }, code: connect.CodeFailedPrecondition, says: "plus overhead"},
 		"only a full server":                 {server: func(s *argonv1.Server) { s.Capacity.MemoryBytes = 2 << 30 }, code: connect.CodeResourceExhausted, says: "memory free"},
-		"too few CPUs":                       {to: "b", change: func(m *argonv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
-		"without KVM":                        {to: "b", change: func(m *argonv1.Machine) { m.Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM }, code: connect.CodeFailedPrecondition, says: "runs on KVM"},
-		"a machine with NVMe disks":          {change: func(m *argonv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "has NVMe disks"},
-		"a stopped machine":                  {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, code: connect.CodeFailedPrecondition, says: "is not running"},
-		"a suspended machine":                {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "is not running"},
-		"a machine being removed":            {change: func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
-		"a starting machine":                 {change: func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_STARTING }, code: connect.CodeFailedPrecondition, says: "is starting, and"},
-		"a machine that was just reassigned": {change: func(m *argonv1.Machine) { m.Assignment.Epoch = 4 }, code: connect.CodeFailedPrecondition, says: "only be migrated while it is running"},
-		"a machine leaving a drained server": {change: func(m *argonv1.Machine) { m.Assignment.Move = &argonv1.Move{FromServerId: "A", Epoch: 3} }, code: connect.CodeFailedPrecondition, says: "already being moved off its server"},
-		"a machine whose server is down":     {change: func(m *argonv1.Machine) { m.Assignment.ServerId = "D" }, code: connect.CodeFailedPrecondition, says: "is down"},
+		"too few CPUs":                       {to: "b", change: func(m *catalogv1.Machine) { m.Spec.Cpus = 17 }, code: connect.CodeFailedPrecondition, says: "16 CPUs free"},
+		"without KVM":                        {to: "b", change: func(m *catalogv1.Machine) { m.Status.Acceleration = argonv1.Acceleration_ACCELERATION_KVM }, code: connect.CodeFailedPrecondition, says: "runs on KVM"},
+		"a machine with NVMe disks":          {change: func(m *catalogv1.Machine) { m.Spec.Model = &argonv1.Model{DiskBus: argonv1.DiskBus_DISK_BUS_NVME} }, code: connect.CodeFailedPrecondition, says: "has NVMe disks"},
+		"a stopped machine":                  {change: func(m *catalogv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, code: connect.CodeFailedPrecondition, says: "is not running"},
+		"a suspended machine":                {change: func(m *catalogv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_SUSPENDED }, code: connect.CodeFailedPrecondition, says: "is not running"},
+		"a machine being removed":            {change: func(m *catalogv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_REMOVED }, code: connect.CodeFailedPrecondition, says: "being removed"},
+		"a starting machine":                 {change: func(m *catalogv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_STARTING }, code: connect.CodeFailedPrecondition, says: "is starting, and"},
+		"a machine that was just reassigned": {change: func(m *catalogv1.Machine) { m.Assignment.Epoch = 4 }, code: connect.CodeFailedPrecondition, says: "only be migrated while it is running"},
+		"a machine leaving a drained server": {change: func(m *catalogv1.Machine) { m.Assignment.Move = &catalogv1.Move{FromServerId: "A", Epoch: 3} }, code: connect.CodeFailedPrecondition, says: "already being moved off its server"},
+		"a machine whose server is down":     {change: func(m *catalogv1.Machine) { m.Assignment.ServerId = "D" }, code: connect.CodeFailedPrecondition, says: "is down"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w.updateServer("B", func(s *argonv1.Server) {
@@ -85,7 +86,7 @@ func TestMigrationIsRefused(t *testing.T) {
 					c.server(s)
 				}
 			})
-			m := w.addRunningMachine("web", func(m *argonv1.Machine) {
+			m := w.addRunningMachine("web", func(m *catalogv1.Machine) {
 				if c.change != nil {
 					c.change(m)
 				}
@@ -115,7 +116,7 @@ func (w *fixture) updateServer(serverID string, change func(*argonv1.Server)) {
 func TestMigrationWaitsForCheckpoint(t *testing.T) {
 	w := newFixture(t)
 	m := w.addRunningMachine("web")
-	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
+	w.must(w.store.Checkpoints.Create(t.Context(), &catalogv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "c"}, MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
 	}))
 	_, err := call(t, w.machines.MigrateMachine, &argonv1.MigrateMachineRequest{Name: "web"})

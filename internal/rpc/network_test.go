@@ -24,8 +24,8 @@ func overlay(subnets ...string) *argonv1.NetworkSpec {
 
 // machineInNetworks returns a request for a machine with one NIC per network, each given as
 // "NETWORK" or "NETWORK=ADDRESS".
-func machineInNetworks(name string, networks ...string) *argonv1.CreateMachineRequest {
-	req := &argonv1.CreateMachineRequest{Name: name, Image: "debian", Stopped: true, Spec: &argonv1.MachineSpec{}}
+func machineInNetworks(name string, networks ...string) *argonv1.Machine {
+	req := &argonv1.Machine{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.MachineSpec{Image: "debian", Stopped: true}}
 	for _, n := range networks {
 		i := &argonv1.NetworkInterface{}
 		var a string
@@ -79,20 +79,20 @@ func TestNetworks(t *testing.T) {
 		t.Errorf("duplicate name: %v", err)
 	}
 
-	first, err := call(t, w.machines.CreateMachine, machineInNetworks("first", "small=192.168.7.4", "free", ""))
+	first, err := w.create(machineInNetworks("first", "small=192.168.7.4", "free", ""))
 	w.must(err)
-	has := first.GetMachine().GetMachine().GetSpec().GetNetworks()
-	if has[0].GetNetworkId() != small.GetMeta().GetId() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(&catalogv1.Network{Spec: free.GetSpec()})[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
+	has := first.GetResource().GetMachine().GetSpec().GetNetworks()
+	if has[0].GetNetworkId() != small.GetMeta().GetName() || has[0].GetAddresses()[0] != "192.168.7.4" || !record.Subnets(&catalogv1.Network{Spec: free.GetSpec()})[0].Contains(netip.MustParseAddr(has[1].GetAddresses()[0])) || has[2].GetNetworkId() != "" {
 		t.Errorf("NICs = %v", has)
 	}
-	second, err := call(t, w.machines.CreateMachine, machineInNetworks("dual", "both=fd12:3456::7", "later"))
+	second, err := w.create(machineInNetworks("dual", "both=fd12:3456::7", "later"))
 	w.must(err)
-	has = second.GetMachine().GetMachine().GetSpec().GetNetworks()
+	has = second.GetResource().GetMachine().GetSpec().GetNetworks()
 	if a := has[0].GetAddresses(); len(a) != 2 || a[1] != "fd12:3456::7" || !strings.HasPrefix(a[0], "192.168.8.") || len(has[1].GetAddresses()) != 1 {
 		t.Errorf("NICs = %v", has)
 	}
 	for what, tc := range map[string]struct {
-		req  *argonv1.CreateMachineRequest
+		req  *argonv1.Machine
 		want argonv1.ErrorReason
 	}{
 		"duplicate address":            {machineInNetworks("bad", "small=192.168.7.4"), resource.ReasonInUse},
@@ -103,18 +103,18 @@ func TestNetworks(t *testing.T) {
 		"duplicate network":            {machineInNetworks("bad", "free", "free"), resource.ReasonInvalid},
 		"unknown network":              {machineInNetworks("bad", "none"), resource.ReasonNotFound},
 	} {
-		if _, err := call(t, w.machines.CreateMachine, tc.req); reasonOf(err) != tc.want {
+		if _, err := w.create(tc.req); reasonOf(err) != tc.want {
 			t.Errorf("%s: %v, want %v", what, err, tc.want)
 		}
 	}
-	w.checkNetworkChanges(first.GetMachine().GetMachine(), free.GetMeta().GetId())
+	w.checkNetworkChanges(w.stored(first.GetResource().GetMachine()), free.GetMeta().GetId())
 
 	// Allocate the remaining addresses of a small network concurrently. Each must be assigned only
 	// once.
 	var all sync.WaitGroup
 	errs := make([]error, 5)
 	for i := range errs {
-		all.Go(func() { _, errs[i] = call(t, w.machines.CreateMachine, machineInNetworks(fmt.Sprint("m", i), "small")) })
+		all.Go(func() { _, errs[i] = w.create(machineInNetworks(fmt.Sprint("m", i), "small")) })
 	}
 	all.Wait()
 	none := 0
@@ -166,11 +166,11 @@ func reasonOf(err error) argonv1.ErrorReason {
 // checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. It checks
 // that leaving a network releases the machine's address in that network. It also checks that a
 // change to the machine's network list preserves its address in any network that stays on the list.
-func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
+func (w *fixture) checkNetworkChanges(was *catalogv1.Machine, stays string) {
 	w.t.Helper()
-	set := func(networks ...string) (*argonv1.Machine, error) {
-		res, err := call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "first", Spec: machineInNetworks("first", networks...).GetSpec()})
-		return res.GetMachine().GetMachine(), err
+	set := func(networks ...string) (*catalogv1.Machine, error) {
+		res, err := client.Set[*argonv1.Machine](w.t.Context(), w.client, &client.Change{Name: "first", Spec: machineInNetworks("first", networks...).GetSpec()})
+		return w.stored(res.GetResource().GetMachine()), err
 	}
 	left, err := set("free")
 	w.must(err)
@@ -178,12 +178,12 @@ func (w *fixture) checkNetworkChanges(was *argonv1.Machine, stays string) {
 	if len(has) != 1 || has[0].GetNetworkId() != stays || has[0].GetAddresses()[0] != had[1].GetAddresses()[0] || has[0].GetMac() != had[0].GetMac() {
 		w.t.Errorf("NICs after leaving all but one network = %v, were %v", has, had)
 	}
-	_, err = call(w.t, w.machines.CreateMachine, machineInNetworks("second", "small=192.168.7.4"))
+	_, err = w.create(machineInNetworks("second", "small=192.168.7.4"))
 	w.must(err) // the address was released
 	if _, err := set("small=192.168.7.4", "free"); reasonOf(err) != resource.ReasonInUse {
 		w.t.Errorf("request an address that another machine now has: %v", err)
 	}
-	_, err = call(w.t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "second", Spec: machineInNetworks("second", "").GetSpec()})
+	_, err = client.Set[*argonv1.Machine](w.t.Context(), w.client, &client.Change{Name: "second", Spec: machineInNetworks("second", "").GetSpec()})
 	w.must(err) // release the address again
 	_, err = set("")
 	w.must(err)

@@ -8,6 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -30,6 +31,6 @@ func TestPanicFailsOnlyItsCall(t *testing.T) {
 			t.Errorf("got %v, want an internal error that describes the panic", err)
 		}
 	}
-	_, err = w.volumes.ListVolumes(t.Context(), &argonv1.ListVolumesRequest{})
+	_, err = client.List[*argonv1.Volume](t.Context(), w.client, "", nil)
 	w.must(err)
 }

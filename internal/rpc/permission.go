@@ -67,6 +67,11 @@ func (a *API) authorizeRequest(ctx context.Context, procedure string, request an
 		return a.authorizeObject(ctx, procedure, request)
 	}
 	return a.confirmDenial(ctx, func(_ *resource.Env, st *catalog.State) error {
+		if c := resource.CallerFrom(ctx); c.Server() != nil {
+			if err := checkServer(st, c, perm); err != nil || c.Kind == resource.Server {
+				return err
+			}
+		}
 		return cmp.Or(checkRole(ctx, st, perm), checkProject(st, perm))
 	})
 }

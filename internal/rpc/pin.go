@@ -49,7 +49,14 @@ func pinAll(ctx context.Context, objects []resource.Object, ids map[resource.Obj
 // namedObjects interprets each string in a request as a name. A pin of an unknown kind has no effect.
 func namedObjects(request proto.Message, perm *argonv1.Permission) (objects []resource.Object) {
 	if kind, name := schema.Subject(request); perm.GetPerKind() && schema.Kind(kind) != nil {
-		return []resource.Object{{Kind: kind, Name: name}}
+		if req, ok := request.(*argonv1.CreateResourceRequest); ok {
+			snapshot := req.GetResource().GetVolume().GetSpec().GetSnapshot()
+			objects = append(objects, resource.Object{Kind: resource.KindSnapshot, Name: snapshot})
+			for _, ref := range schema.References(schema.Unwrap(req.GetResource())) {
+				objects = append(objects, resource.Object{Kind: catalog.StoredAs(ref.Kind), Name: ref.Name})
+			}
+		}
+		return append(objects[:min(len(objects), maxHeaderPins)], resource.Object{Kind: catalog.StoredAs(kind), Name: name})
 	}
 	for field, value := range request.ProtoReflect().Range {
 		if name, ok := value.Interface().(string); ok {

@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -23,8 +24,8 @@ import (
 
 // replaceVolume renames a volume to "old", and gives its name to the volume "spare".
 func (w *tenants) replaceVolume(name string) {
-	w.root.ok("SetVolume", `{"name": %q, "newName": "old"}`, name)
-	w.root.ok("SetVolume", `{"name": "spare", "newName": %q}`, name)
+	w.root.ok("UpdateVolume", `{"name": %q, "newName": "old"}`, name)
+	w.root.ok("UpdateVolume", `{"name": "spare", "newName": %q}`, name)
 }
 
 func (w *tenants) addVolume(name string) reply {
@@ -50,7 +51,7 @@ func TestImportLeavesANamesakeAlone(t *testing.T) {
 	w.env.Volumes = gate
 	type request = argonv1.ImportMachineRequest
 	stream := opened(w.machines.ImportMachine(t.Context()))
-	machine := &argonv1.CreateMachineRequest{Name: "m"}
+	machine := &argonv1.Machine{Meta: &argonv1.Meta{Name: "m"}, Spec: &argonv1.MachineSpec{}}
 	w.must(stream.Send(&request{Part: &argonv1.ImportMachineRequest_Machine{Machine: machine}}))
 	for range 2 {
 		file := &argonv1.ImportMachineRequest_File{Format: "raw"}
@@ -60,8 +61,8 @@ func TestImportLeavesANamesakeAlone(t *testing.T) {
 	w.must(stream.CloseRequest())
 
 	<-gate.connecting
-	w.root.ok("RemoveVolume", `{"name": "m-2"}`)
-	w.root.ok("SetVolume", `{"name": "spare", "newName": "m-2"}`)
+	w.root.ok("DeleteVolume", `{"name": "m-2"}`)
+	w.root.ok("UpdateVolume", `{"name": "spare", "newName": "m-2"}`)
 	gate.result <- nil
 	if <-gate.connecting == spare {
 		t.Error("the import connected the volume that took the name of its second disk")
@@ -88,7 +89,7 @@ func TestPinnedOperationDetectsAReplacement(t *testing.T) {
 		t.Error("a later step ran on the replacement")
 	}
 	w.must(w.env.CleanUp(ctx, nothing))
-	w.root.fails("was changed since", "RemoveVolume", `{"name": "db", "revision": %q}`, read.get("revision"))
+	w.root.fails("was changed since", "DeleteVolume", `{"name": "db", "revision": %q}`, read.get("revision"))
 
 	peer := w.root.in("")
 	forwarder{self: "B"}.mark(ctx, peer.header)
@@ -116,10 +117,10 @@ func TestClientPinsNamesAcrossCalls(t *testing.T) {
 	w.must(err)
 	defer c.Close()
 
-	_, err = call(t, c.Volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db"})
-	confirmed := &argonv1.RemoveVolumeRequest{Name: "db", AcceptedLosses: client.DetailOf(err).GetLosses()}
+	_, err = call(t, c.Resources.DeleteResource, &argonv1.DeleteResourceRequest{Kind: "volume", Name: "db"})
+	confirmed := &argonv1.DeleteResourceRequest{Kind: "volume", Name: "db", AcceptedLosses: client.DetailOf(err).GetLosses()}
 	w.replaceVolume("db")
-	_, err = call(t, c.Volumes.RemoveVolume, confirmed)
+	_, err = call(t, c.Resources.DeleteResource, confirmed)
 	wantError(t, err, connect.CodeAborted, "was replaced")
 }
 
@@ -176,7 +177,7 @@ func TestSnapshotsArePinned(t *testing.T) {
 	const ofVolume, ofMachine = `{"volume": "db", "name": "s"}`, `{"machine": "m", "name": "s"}`
 	byVolume, byMachine := w.root.pinsOf("GetSnapshot", ofVolume), w.root.pinsOf("CreateSnapshot", ofMachine)
 	byVolume.ok("GetSnapshot", ofVolume)
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].Id++ })
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Snapshots[0].Id++ })
 
 	byMachine.fails("was replaced", "RollBack", ofMachine)
 	byVolume.fails("was replaced", "RemoveSnapshot", ofVolume)

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
@@ -19,10 +20,10 @@ func TestConcurrentImportsAreLimited(t *testing.T) {
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.fails("too many imports", "ImportImage", `{"header": {"name": "a"}}`)
 	editor.fails("too many imports", "ImportVolume", `{"header": {"name": "a"}}`)
-	editor.fails("too many imports", "ImportMachine", `{"machine": {"name": "a"}}`)
+	editor.fails("too many imports", "ImportMachine", `{"machine": {"meta": {"name": "a"}}}`)
 	w.env.Imports.Release("shop", 1)
 	for range 2 { // The first import must release its place.
-		editor.fails("at least one disk", "ImportMachine", `{"machine": {"name": "a"}}`)
+		editor.fails("at least one disk", "ImportMachine", `{"machine": {"meta": {"name": "a"}}}`)
 	}
 }
 
@@ -30,10 +31,10 @@ func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {
 	w := newTenants(t)
 	editor := w.member("editor", authz.Editor, "default")
 	w.addVolume("db")
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Meta.Labels = map[string]string{"a": strings.Repeat("x", 300<<10)} })
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Meta.Labels = map[string]string{"a": strings.Repeat("x", 300<<10)} })
 	const snapshot = `{"volume": "db", "name": "s", "labels": {"a": %q}}`
 	editor.fails("limit 256 KiB", "CreateSnapshot", snapshot, strings.Repeat("x", 1000))
-	editor.ok("RemoveVolume", `{"name": "db"}`)
+	editor.ok("DeleteVolume", `{"name": "db"}`)
 }
 
 func TestCallsInProgressAreLimited(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
@@ -35,7 +36,7 @@ const (
 func (w *tenants) addCanaries(project string) map[string]string {
 	root := w.root.in(project)
 	ids := map[string]string{"image": catalog.NewID()}
-	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: ids["image"], Name: "canary", Project: record.ProjectKey(project)}, SourceFormat: string(image.App)}))
+	w.must(w.store.Images.Create(w.t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: ids["image"], Name: "canary", Project: record.ProjectKey(project)}, SourceFormat: string(image.App)}))
 	ids["network"] = root.ok("CreateNetwork", `{"name": "canary", "spec": {"overlay": {"subnets": ["10.200.0.0/24"]}}}`).get("id")
 	ids["machine"] = root.ok("CreateMachine", newMachine, "canary", `, "ports": [{"clusterPort": 8080, "guestPort": 80}], "networks": [{"networkId": "canary", "mac": "02:00:00:00:00:01"}]`).get("id")
 	ids["volume"] = root.ok("CreateVolume", `{"name": "canary-data", "sizeBytes": 1048576}`).get("id")
@@ -67,7 +68,7 @@ func TestProjectsLeakNothing(t *testing.T) {
 			}
 			for _, procedure := range all {
 				// A name alone creates a registry login, and the cursor of an event stream changes with every call.
-				if name := path.Base(procedure); name == "SetRegistry" || name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
+				if name := path.Base(procedure); name == "WatchEvents" || requestNaming(methodOf(procedure).Input(), "") == "{}" {
 					continue
 				}
 				for _, key := range keys {
@@ -106,16 +107,16 @@ func TestOtherProjectsCannotBeAttached(t *testing.T) {
 	shop.ok("CreateMachine", newMachine, "web", `, "networks": [{"networkId": "default"}]`)
 	for _, c := range []struct{ kind, name, rpc, body string }{
 		{"volume", "canary-data", "CreateMachine", `{"name": "x", "spec": {"volumeIds": [%q]}}`},
-		{"volume", "canary-data", "SetMachine", `{"name": "web", "attach": [%q]}`},
+		{"volume", "canary-data", "UpdateMachine", `{"name": "web", "volumeIds": [%q]}`},
 		{"volume", "canary-data", "CreateVolume", `{"name": "x", "snapshotVolume": %q, "snapshot": "canary"}`},
 		{"image", "canary", "CreateMachine", `{"name": "x", "image": %q}`},
 		{"image", "canary", "CreateVolume", `{"name": "x", "image": %q}`},
-		{"image", "canary", "SetMachine", `{"name": "web", "insertCd": %q}`},
+		{"image", "canary", "UpdateMachine", `{"name": "web", "cd": %q}`},
 		{"image", "canary", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": %q}}}}`},
 		{"secret", "canary", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": "app", "secrets": [{"name": %q}]}}}}`},
 		{"network", "canary", "CreateApp", fmt.Sprintf(newApp, "x", `, "networks": [{"networkId": %q}]`)},
 		{"network", "canary", "CreateMachine", fmt.Sprintf(newMachine, "x", `, "networks": [{"networkId": %q}]`)},
-		{"network", "canary", "SetMachine", `{"name": "web", "joinNetworks": [{"networkId": %q}]}`},
+		{"network", "canary", "UpdateMachine", `{"name": "web", "networks": [{"networkId": %q}]}`},
 		{"network", "canary", "CreateFirewallRule", `{"name": "x", "spec": {"networkId": %q, "action": 1}}`},
 		{"machine", "canary", "CreateFirewallRule", `{"name": "x", "spec": {"networkId": "default", "action": 1, "from": [{"machineId": %q}]}}`},
 	} {
@@ -135,7 +136,7 @@ func TestQuotas(t *testing.T) {
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.ok("CreateMachine", newMachine, "web", `, "cpus": 2`)
 	editor.fails("vCPU quota exceeded: 2 requested, 2 of 3 in use", "CreateMachine", newMachine, "x", `, "cpus": 2`)
-	editor.fails("memory quota", "SetMachine", `{"name": "web", "spec": {"memoryBytes": 3221225472}}`)
+	editor.fails("memory quota", "UpdateMachine", `{"name": "web", "spec": {"memoryBytes": 3221225472}}`)
 	editor.fails("vCPU quota", "CreateApp", `{"name": "x", "spec": {"instances": 2, "template": {"container": {"imageId": "app"}}}}`)
 	editor.fails("storage quota", "CreateApp", `{"name": "x", "spec": {"instances": 1, "volumes": [{"name": "x", "path": "/x"}], "template": {"container": {"imageId": "app"}}}}`)
 	editor.fails("storage quota", "ImportImage", `{"header": {"name": "x", "sizeBytes": 1073741824}}`)
@@ -152,11 +153,11 @@ func TestQuotas(t *testing.T) {
 	if racing.Wait(); created.Load() != 5 {
 		t.Errorf("%d concurrent calls shared the last 5 MiB", created.Load())
 	}
-	editor.fails("storage quota", "ResizeVolume", `{"name": "web", "sizeBytes": 2097152}`)
+	editor.fails("storage quota", "UpdateVolume", `{"name": "web", "sizeBytes": 2097152}`)
 	editor.fails("storage quota", "CreateSnapshot", `{"volume": "web", "name": "x"}`)
 
 	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"cpus": 0}}}`)
-	editor.ok("SetMachine", `{"name": "web", "spec": {"cpus": 1}}`) // A project over its quota can shrink.
+	editor.ok("UpdateMachine", `{"name": "web", "spec": {"cpus": 1}}`) // A project over its quota can shrink.
 }
 
 func TestHostAccess(t *testing.T) {
@@ -175,7 +176,7 @@ func TestHostAccess(t *testing.T) {
 	editor.fails("without emulation", "StartMachine", `{"name": "c"}`)
 	w.changeServer("B", func(s *argonv1.Server) { s.Acceleration = argonv1.Acceleration_ACCELERATION_KVM })
 	editor.fails("needs emulation", "CreateMachine", newMachine, "d", `, "acceleration": "ACCELERATION_TCG"`)
-	editor.fails("needs nested virtualization", "SetMachine",
+	editor.fails("needs nested virtualization", "UpdateMachine",
 		`{"name": "c", "spec": {"model": {"cpuType": "host-nested"}}}`)
 	editor.ok("StartMachine", `{"name": "c"}`)
 
@@ -227,7 +228,7 @@ func TestRemovedProjectLeavesNothingToItsNamesake(t *testing.T) {
 	former.ok("CreateSecret", `{"name": "canary", "spec": {"value": "c2VjcmV0"}}`)
 	w.root.fails("not empty: remove image app; secret canary", "DeleteProject", `{"name": "shop"}`)
 	former.ok("DeleteSecret", `{"name": "canary"}`)
-	former.ok("RemoveImage", `{"name": "app"}`)
+	former.ok("DeleteImage", `{"name": "app"}`)
 	w.root.ok("DeleteProject", `{"name": "shop"}`)
 	w.root.in("shop").fails(`project "shop" does not exist`, "ListMachines", "{}")
 	w.root.ok("CreateProject", `{"name": "shop"}`)
@@ -286,14 +287,14 @@ func TestAppCannotOutgrowTheServers(t *testing.T) {
 	w := newTenants(t)
 	shop := w.root.in("shop")
 	id := shop.ok("CreateApp", newApp, "web", "").get("id")
-	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
 		Meta: &argonv1.Meta{Name: "web-1", Project: "shop"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: id, App: "web", Number: 1},
 		Spec:       &argonv1.MachineSpec{MemoryBytes: 256 << 20, Container: &argonv1.Container{}},
-		Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-		Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 1},
+		Run:        &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Assignment: &catalogv1.Assignment{ServerId: "A", Epoch: 1}, Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 1},
 	}))
-	shop.fails("resource_exhausted", "SetApp", newApp, "web", `, "memoryBytes": 1099511627776`)
-	shop.ok("SetApp", newApp, "web", `, "memoryBytes": 536870912`)
+	shop.fails("resource_exhausted", "UpdateApp", newApp, "web", `, "memoryBytes": 1099511627776`)
+	shop.ok("UpdateApp", newApp, "web", `, "memoryBytes": 536870912`)
 }
 
 func TestAppRecordsRequiredGrants(t *testing.T) {
@@ -303,10 +304,10 @@ func TestAppRecordsRequiredGrants(t *testing.T) {
 	const port = `, "ports": [{"clusterPort": 443, "guestPort": 443}]`
 	for i, step := range []struct{ got, want bool }{
 		{editor.ok("CreateApp", newApp, "a", port).has("LOW_PORTS"), true},
-		{admin.ok("SetApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), true},
-		{editor.ok("SetApp", newApp, "a", "").has("LOW_PORTS"), false},
-		{admin.ok("SetApp", newApp, "a", port).has("LOW_PORTS"), false},
-		{editor.ok("SetApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), false},
+		{admin.ok("UpdateApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), true},
+		{editor.ok("UpdateApp", `{"name": "a", "updateMask": "spec.template.ports"}`).has("LOW_PORTS"), false},
+		{admin.ok("UpdateApp", newApp, "a", port).has("LOW_PORTS"), false},
+		{editor.ok("UpdateApp", newApp, "a", port+`, "cpus": 1`).has("LOW_PORTS"), false},
 	} {
 		if step.got != step.want {
 			t.Errorf("step %d: requires the grant = %v, want %v", i, step.got, step.want)
@@ -317,23 +318,23 @@ func TestAppRecordsRequiredGrants(t *testing.T) {
 func TestSystemUUIDIsUniqueInItsProject(t *testing.T) {
 	w := newTenants(t)
 	const id = "8C5F7C1E-3B52-4D0A-9F11-0123456789AB"
-	const set = `{"name": %q, "spec": {"systemUuid": %q}, "updateMask": "systemUuid"}`
+	const set = `{"name": %q, "spec": {"systemUuid": %q}, "updateMask": "spec.systemUuid"}`
 	shop, spec := w.root.in("shop"), fmt.Sprintf(`, "systemUuid": %q`, id)
 	shop.ok("CreateMachine", newMachine, "a", spec)
 	shop.fails("machine a has the same system UUID", "CreateMachine", newMachine, "b", spec)
 	shop.ok("CreateMachine", newMachine, "b", "")
-	shop.fails("machine a has the same system UUID", "SetMachine", set, "b", strings.ToLower(id))
-	shop.ok("SetMachine", set, "a", strings.ToLower(id))
+	shop.fails("machine a has the same system UUID", "UpdateMachine", set, "b", strings.ToLower(id))
+	shop.ok("UpdateMachine", set, "a", strings.ToLower(id))
 
 	lab := w.root.in("lab")
 	lab.ok("CreateMachine", newMachine, "b", "")
 	lab.ok("CreateMachine", newMachine, "a", "")
 	var overtake sync.Once
 	err := w.env.Update(resource.WithProject(t.Context(), "lab"), func(st *catalog.State, txn *catalog.Txn) error {
-		overtake.Do(func() { lab.ok("SetMachine", set, "a", id) })
+		overtake.Do(func() { lab.ok("UpdateMachine", set, "a", id) })
 		m := proto.CloneOf(catalog.Named(&st.Machines, "b"))
 		m.Spec.SystemUuid = id
-		txn.Put(m)
+		txn.PutUnchecked(m, m)
 		return nil
 	})
 	if refusal, ok := errors.AsType[*resource.Error](err); !ok || refusal.Detail.GetReason() != resource.ReasonInUse {
@@ -345,12 +346,12 @@ func TestSetMachineVersion(t *testing.T) {
 	w := newTenants(t)
 	w.changeServer("A", func(s *argonv1.Server) { s.Qemu = &argonv1.QemuSupport{MachineVersions: []string{"9.2", "7.2", "2.9"}} })
 	w.root.ok("CreateMachine", newMachine, "m", "")
-	const set = `{"name": "m", "machineVersion": %q}`
+	const set = `{"name": "m", "machineVersion": %q, "updateMask": "spec.machineVersion"}`
 	for version, problem := range map[string]string{"2.9": "7.2 or later", "7.2,x=y": "invalid", "10.0": "no server"} {
-		w.root.fails(problem, "SetMachine", set, version)
+		w.root.fails(problem, "UpdateMachine", set, version)
 	}
 	for _, version := range []string{"7.2", ""} {
-		if got := w.root.ok("SetMachine", set, version).get("machineVersion"); got != version {
+		if got := w.root.ok("UpdateMachine", set, version).get("machineVersion"); got != version {
 			t.Errorf("got version %q, want %q", got, version)
 		}
 	}

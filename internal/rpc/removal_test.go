@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -23,7 +24,7 @@ func wantLosses(t *testing.T, err error, want ...string) {
 func TestRemoveVolumeNeedsConsent(t *testing.T) {
 	w := withVolume(t, "db")
 	remove := func(accepted ...string) error {
-		_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptedLosses: accepted})
+		_, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "db", AcceptedLosses: accepted})
 		return err
 	}
 	w.must(w.snapshot("db", "monday"))
@@ -39,18 +40,18 @@ func TestRemoveMachineNeedsConsent(t *testing.T) {
 	made, err := call(t, w.machines.CheckpointMachine, &argonv1.CheckpointMachineRequest{Name: "web", Checkpoint: "then"})
 	w.must(err)
 	c := made.GetCheckpoint().GetCheckpoint()
-	w.updateVolume("root", func(v *argonv1.Volume) { v.OwnerMachineId = c.GetMachineId() })
+	w.updateVolume("root", func(v *catalogv1.Volume) { v.OwnerMachineId = c.GetMachineId() })
 	w.must(errors.Join(w.snapshot("root", "monday"), w.snapshot("data", "stays")))
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "data", Name: "checkpoint-" + c.GetMeta().GetId()})
 	wantLosses(t, err, "checkpoint then")
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, KeepVolumes: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true, KeepVolumes: true})
 	wantLosses(t, err, "checkpoint then")
 	_, err = call(t, w.machines.SuspendMachine, &argonv1.SuspendMachineRequest{Name: "web"})
 	w.must(err)
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true})
 	wantLosses(t, err, "checkpoint then", "snapshot root/monday", "the saved memory of the suspended machine")
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, AcceptLoss: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true, AcceptLoss: true})
 	w.must(err)
 }
 
@@ -60,22 +61,22 @@ func TestRemoveAppIsGuarded(t *testing.T) {
 	var has bool
 	var unknown error
 	w.env.HasKeys = func(context.Context, string) (bool, error) { return has, unknown }
-	_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: busSpec(nil), DeletionProtection: true})
+	_, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "app", DeletionProtection: true}, Spec: busSpec(nil)})
 	w.must(err)
-	_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "app", Name: "app"})
 	if client.DetailOf(err).GetReason() != resource.ReasonProtected {
 		t.Fatalf("removing a protected app: %v", err)
 	}
-	set, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", DeletionProtection: proto.Bool(false)})
+	set, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "app", DeletionProtection: proto.Bool(false)})
 	w.must(err)
-	if n := set.GetApp().GetApp().GetRevision(); n != 1 {
+	if n := set.GetResource().GetApp().GetStatus().GetRevision(); n != 1 {
 		t.Errorf("changing the protection made revision %d", n)
 	}
 	for _, has = range []bool{true, false} {
 		if !has {
 			unknown = context.DeadlineExceeded
 		}
-		_, err = call(t, w.apps.RemoveApp, &argonv1.RemoveAppRequest{Name: "app", Force: true})
+		_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "app", Name: "app", Force: true})
 		wantLosses(t, err, "the keys and queues of app app")
 	}
 }
@@ -89,31 +90,35 @@ func TestDeletionProtection(t *testing.T) {
 			t.Fatalf("got %v, want a refusal for a protected %s", err, kind)
 		}
 	}
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "root", SizeBytes: resource.MiB, DeletionProtection: true})
+	_, err := w.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "root", DeletionProtection: true},
+		Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB},
+	})
 	w.must(err)
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "root", AcceptLoss: true})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "root", AcceptLoss: true})
 	wantProtected("volume", err)
 
-	made, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{
-		Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root"}}, Stopped: true, DeletionProtection: true,
+	made, err := w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web", DeletionProtection: true},
+		Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{"root"}},
 	})
 	w.must(err)
-	w.updateVolume("root", func(v *argonv1.Volume) {
-		v.OwnerMachineId, v.Storage = made.GetMachine().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
+	w.updateVolume("root", func(v *catalogv1.Volume) {
+		v.OwnerMachineId, v.Storage = made.GetResource().GetMachine().GetMeta().GetId(), &argonv1.Storage{Class: "ssd"}
 	})
 	remove := func() error {
-		_, err := call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Force: true, AcceptLoss: true})
+		_, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Force: true, AcceptLoss: true})
 		return err
 	}
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Labels: map[string]string{"other": "change"}})
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "web", Labels: map[string]string{"other": "change"}})
 	w.must(err)
 	wantProtected("machine", remove())
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", DeletionProtection: proto.Bool(false)})
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "web", DeletionProtection: proto.Bool(false)})
 	w.must(err)
 	wantProtected("volume", remove())
-	set, err := call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: "root", DeletionProtection: proto.Bool(false)})
+	set, err := client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "root", DeletionProtection: proto.Bool(false)})
 	w.must(err)
-	if set.GetVolume().GetVolume().GetStorage().GetClass() != "ssd" {
+	if set.GetResource().GetVolume().GetSpec().GetStorage().GetClass() != "ssd" {
 		t.Error("changing the protection cleared the volume's placement")
 	}
 	w.must(remove())

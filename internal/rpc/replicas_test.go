@@ -6,7 +6,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -24,51 +26,60 @@ func (w *fixture) wantReplicas(want uint32, names ...string) {
 
 func TestSetVolumeReplicas(t *testing.T) {
 	w := withVolume(t, "db")
-	set := func(req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
-		return call(t, w.volumes.SetVolume, req)
+	set := func(req *client.Change) (*argonv1.UpdateResourceResponse, error) {
+		return client.Set[*argonv1.Volume](t.Context(), w.client, req)
 	}
-	res, err := set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 3})
+	res, err := set(&client.Change{Name: "db", Spec: &argonv1.VolumeSpec{Replicas: 3}})
 	w.must(err)
 	if w.wantReplicas(3, "db"); len(res.GetWarnings()) != 1 {
 		t.Errorf("three replicas on two servers: warnings %q", res.GetWarnings())
 	}
-	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 4})
+	_, err = set(&client.Change{Name: "db", Spec: &argonv1.VolumeSpec{Replicas: 4}})
 	wantError(t, err, connect.CodeInvalidArgument, "1, 2 or 3")
 
 	w.server("A", func(s *argonv1.Server) { s.Meta.Labels = map[string]string{"room": "1"} })
-	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 1, Storage: onlyOn("room", "1")})
+	_, err = set(&client.Change{
+		Name: "db", Fields: []string{"replicas", "storage"},
+		Spec: &argonv1.VolumeSpec{Replicas: 1, Storage: onlyOn("room", "1")},
+	})
 	w.must(err)
-	_, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 2})
+	_, err = set(&client.Change{Name: "db", Spec: &argonv1.VolumeSpec{Replicas: 2}})
 	wantError(t, err, connect.CodeResourceExhausted, "needs 2 servers")
-	res, err = set(&argonv1.SetVolumeRequest{Name: "db", Replicas: 1})
+	res, err = set(&client.Change{Name: "db", Spec: &argonv1.VolumeSpec{Replicas: 1}})
 	w.must(err)
-	if w.wantReplicas(1, "db"); len(res.GetVolume().GetVolume().GetStorage().GetServerLabels()) != 1 {
+	if w.wantReplicas(1, "db"); len(res.GetResource().GetVolume().GetSpec().GetStorage().GetServerLabels()) != 1 {
 		t.Error("setting the replica count removed the placement constraint")
 	}
 
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "scratch", SizeBytes: resource.MiB, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL})
+	_, err = w.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "scratch"},
+		Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL},
+	})
 	w.must(err)
-	_, err = set(&argonv1.SetVolumeRequest{Name: "scratch", Replicas: 2})
+	_, err = set(&client.Change{Name: "scratch", Spec: &argonv1.VolumeSpec{Replicas: 2}})
 	wantError(t, err, connect.CodeFailedPrecondition, "is a local volume")
 }
 
 func TestSetMachineReplicas(t *testing.T) {
 	w := withVolume(t, "separate")
 	for _, name := range []string{"own", "memory"} {
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: resource.MiB})
+		_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 		w.must(err)
 	}
-	made, err := call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "m", Stopped: true, Spec: &argonv1.MachineSpec{VolumeIds: []string{"own", "separate"}}})
+	made, err := w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "m"},
+		Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{"own", "separate"}},
+	})
 	w.must(err)
-	id := made.GetMachine().GetMachine().GetMeta().GetId()
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
+	id := made.GetResource().GetMachine().GetMeta().GetId()
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "m", Spec: &argonv1.MachineSpec{Replicas: 1}})
 	wantError(t, err, connect.CodeFailedPrecondition, "[UPDATE volume replicas]")
 
-	w.updateVolume("own", func(v *argonv1.Volume) { v.OwnerMachineId = id })
+	w.updateVolume("own", func(v *catalogv1.Volume) { v.OwnerMachineId = id })
 	memory, err := w.store.Volumes.ByName(t.Context(), "memory")
 	w.must(err)
-	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "K", Name: "k"}, MachineId: id, MemoryVolumeId: memory.GetMeta().GetId()}))
-	_, err = call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "m", Replicas: 1})
+	w.must(w.store.Checkpoints.Create(t.Context(), &catalogv1.Checkpoint{Meta: &argonv1.Meta{Id: "K", Name: "k"}, MachineId: id, MemoryVolumeId: memory.GetMeta().GetId()}))
+	_, err = client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "m", Spec: &argonv1.MachineSpec{Replicas: 1}})
 	w.must(err)
 	w.wantReplicas(1, "own", "memory")
 	w.wantReplicas(2, "separate")
@@ -77,36 +88,36 @@ func TestSetMachineReplicas(t *testing.T) {
 func TestSetAppReplicas(t *testing.T) {
 	w := withVolume(t, "bus-default")
 	withKeys(w)
-	w.updateVolume("bus-default", func(v *argonv1.Volume) { v.SizeBytes = 10 << 30 })
-	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "default", Spec: busSpec(nil)})
+	w.updateVolume("bus-default", func(v *catalogv1.Volume) { v.SizeBytes = 10 << 30 })
+	made, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "default"}, Spec: busSpec(nil)})
 	w.must(err)
-	spec := made.GetApp().GetApp().GetSpec()
+	spec := made.GetResource().GetApp().GetSpec()
 	spec.Volumes[0].Replicas = 1
-	res, err := call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
+	res, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "default", Fields: client.WholeSpec(), Spec: spec})
 	w.must(err)
-	if w.wantReplicas(1, "bus-default"); res.GetApp().GetApp().GetRevision() != 1 {
+	if w.wantReplicas(1, "bus-default"); res.GetResource().GetApp().GetStatus().GetRevision() != 1 {
 		t.Error("changing the replica count restarts the app")
 	}
 
 	// An unrelated update to the app keeps a replica count that was set directly on its volume.
-	w.updateVolume("bus-default", func(v *argonv1.Volume) { v.DesiredReplicas = 3 })
+	w.updateVolume("bus-default", func(v *catalogv1.Volume) { v.DesiredReplicas = 3 })
 	spec.Template.MemoryBytes *= 2
-	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "default", Spec: spec})
+	_, err = client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "default", Fields: client.WholeSpec(), Spec: spec})
 	w.must(err)
 	w.wantReplicas(3, "bus-default")
 }
 
 func TestSetImageReplicas(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.store.Images.Create(t.Context(), &argonv1.Image{
+	w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{
 		Meta: &argonv1.Meta{Id: "I", Name: "debian"}, Copies: []*argonv1.ImageCopy{{ServerId: "A", Ready: true}, {ServerId: "B", Ready: true}},
 	}))
 	w.server("B", func(s *argonv1.Server) { s.Drain = &argonv1.Drain{} })
-	_, err := call(t, w.images.SetImage, &argonv1.SetImageRequest{Name: "debian"})
-	wantError(t, err, connect.CodeInvalidArgument, "replica count")
-	res, err := call(t, w.images.SetImage, &argonv1.SetImageRequest{Name: "debian", Replicas: 1})
+	_, err := client.Set[*argonv1.Image](t.Context(), w.client, &client.Change{Name: "debian", Fields: []string{"replicas"}})
+	wantError(t, err, connect.CodeInvalidArgument, "replicas")
+	res, err := client.Set[*argonv1.Image](t.Context(), w.client, &client.Change{Name: "debian", Spec: &argonv1.ImageSpec{Replicas: 1}})
 	w.must(err)
-	if i := res.GetImage(); i.GetDesiredReplicas() != 1 || slices.IndexFunc(i.GetCopies(), (*argonv1.ImageCopy).GetMoving) != 1 {
+	if i := res.GetResource().GetImage(); i.GetSpec().GetReplicas() != 1 || slices.IndexFunc(i.GetStatus().GetCopies(), (*argonv1.ImageCopy).GetMoving) != 1 {
 		t.Errorf("got %v, want only the copy on the drained server to be removed", i)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -25,10 +27,16 @@ const (
 // Env.BeginImport.
 func callCost(request proto.Message) int {
 	cost := max(proto.Size(request)*messageExpansion, minCallCost)
+	kind, _ := schema.Subject(request)
+	parses := false
 	switch request.(type) {
 	case *argonv1.PlanApplyRequest, *argonv1.ApplyRequest, *argonv1.PruneRequest, *argonv1.ConvertComposeRequest,
-		*argonv1.CreateMachineRequest, *argonv1.CreateMachineFromUrlRequest, *argonv1.SetMachineRequest,
-		*argonv1.SetCloudInitRequest, *argonv1.ConvertMachineDefinitionRequest:
+		*argonv1.CreateMachineFromUrlRequest, *argonv1.SetCloudInitRequest, *argonv1.ConvertMachineDefinitionRequest:
+		parses = true
+	case *argonv1.CreateResourceRequest, *argonv1.UpdateResourceRequest:
+		parses = kind == catalog.KindMachine // It may have cloud-init data.
+	}
+	if parses {
 		cost = max(proto.Size(request)*documentExpansion, minDocumentCost)
 	}
 	return min(cost, maxCallCost)

@@ -70,7 +70,7 @@ func TestRepositoryIsCreatedOnlyByTheRealCall(t *testing.T) {
 }
 
 func TestPlanChecksTargetAfterNewMachine(t *testing.T) {
-	documents := manifest("{kind: machine, name: m}\n---\n{kind: backup-target, name: t, spec: {url: /absent}}")
+	documents := manifest("{kind: machine, name: m, image: 'https://example.com/a.img'}\n---\n{kind: backup-target, name: t, spec: {url: /absent}}")
 	newTenants(t).root.fails("recoveryKeySecret is required", "PlanApply", "%s", documents)
 }
 

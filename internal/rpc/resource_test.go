@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -34,6 +35,18 @@ type kindSample struct {
 	// other is for a second resource, if first has unique values.
 	other   string
 	invalid map[string]string
+	// settles is set if a creation waits for the cluster, so that its status differs from that of a dry run.
+	settles bool
+}
+
+func machineSample(fields string) string {
+	return `{` + fields + `, "image": "disk", "diskBytes": 1048576, "storage": {"store": "mirror"}, "stopped": true, "memoryBytes": 16777216,
+		"networks": [{"mac": "02:00:00:00:00:01"}], "firmware": 1, "onFailure": 1, "checkpointsKept": 1, "stopTimeout": "1s"}`
+}
+
+func appSample(fields string) string {
+	return `{` + fields + `, "template": {"memoryBytes": 16777216, "networks": [{"networkId": "net"}], "stopTimeout": "1s",
+		"container": {"imageId": "app"}}}`
 }
 
 var kindSamples = map[string]kindSample{
@@ -87,6 +100,33 @@ var kindSamples = map[string]kindSample{
 		first:   `{"roles": [{"role": 1, "project": "shop"}]}`,
 		second:  `{"disabled": true}`,
 		invalid: map[string]string{`{"groups": ["none"]}`: `"none" does not exist`, `{"displayName": "\n"}`: "display_name"},
+	},
+	"volume": {
+		first:   `{"sizeBytes": 1048576, "replicas": 1, "storage": {"store": "mirror"}}`,
+		second:  `{"sizeBytes": 1048576, "replicas": 2, "storage": {"store": "mirror"}}`,
+		invalid: map[string]string{`{"sizeBytes": 1048577}`: "multiple of 1 MiB", `{"sizeBytes": 1048576, "replicas": 4}`: "replica count"},
+		settles: true,
+	},
+	"machine": {
+		first: machineSample(`"cpus": 1, "replicas": 1`), second: machineSample(`"cpus": 2, "replicas": 2`), other: `{"image": "disk", "stopped": true}`,
+		invalid: map[string]string{
+			machineSample(`"cpus": 256`): "vCPU count", machineSample(`"volumeIds": ["web"]`): "disk of machine web",
+			machineSample(`"cd": "disk"`): "not a CD", machineSample(`"shares": [{"name": "none"}]`): "does not exist",
+			machineSample(`"directBoot": {"kernel": "disk"}`): "--format kernel",
+		},
+	},
+	"app": {
+		first: appSample(`"instances": 1`), second: appSample(`"instances": 2`),
+		invalid: map[string]string{appSample(`"instances": 2, "everywhere": true`): "every server", `{}`: "image is required"},
+	},
+	"share": {
+		first:   `{"sizeBytes": 335544320, "replicas": 1, "networkId": "net", "memoryBytes": 268435456, "export": {}, "store": "mirror"}`,
+		second:  `{"sizeBytes": 335544320, "replicas": 2, "networkId": "net", "memoryBytes": 268435456, "export": {"readOnly": true}, "store": "mirror"}`,
+		invalid: map[string]string{`{"sizeBytes": 1}`: "too small", `{"export": {"allow": [{"cidr": "x"}]}}`: "x"},
+	},
+	"registry": {
+		first: `{"username": "u", "password": "p", "skipCheck": true}`, second: `{"plainHttp": true, "skipCheck": true}`,
+		invalid: map[string]string{`{"password": "p"}`: "given together", `{"caPem": "x"}`: "invalid CA"},
 	},
 	"secret": {first: `{"value": "YQ=="}`, second: `{"value": ""}`},
 	"backup-target": {
@@ -188,7 +228,13 @@ func TestStandardMethods(t *testing.T) {
 	w := newTenants(t)
 	w.addTargetRecord()
 	w.addNetworks()
+	w.changeServer("A", func(s *argonv1.Server) { s.Capabilities = append(s.Capabilities, record.CapContainers) })
+	w.env.Instances = keylessInstances{}
+	w.must(second(w.importImage(&argonv1.ImportImageRequest_Header{Name: "disk"}, disk(resource.MiB))))
 	for _, kind := range schema.Kinds() {
+		if kind == "store" || kind == "image" { // A store needs Ceph, and only an import creates an image.
+			continue
+		}
 		for name, test := range map[string]func(kindTest){
 			"update": kindTest.update, "rules": kindTest.rules, "dry run": kindTest.dryRun, "retry": kindTest.retry,
 			"concurrent retries": kindTest.concurrentRetries, "list and watch": kindTest.listAndWatch,
@@ -201,7 +247,7 @@ func TestStandardMethods(t *testing.T) {
 				repository := strings.NewReplacer("$DIR", t.TempDir(), "$KEY", repo.NewKey().Encode())
 				k.first, k.second = repository.Replace(k.first), repository.Replace(k.second)
 				test(k)
-				k.ok("DeleteResource", "{%s}", k.named())
+				k.ok("DeleteResource", "{%s}", k.deletion())
 				k.fails("does not exist", "GetResource", "{%s}", k.named())
 			})
 		}
@@ -248,12 +294,15 @@ func (k kindTest) dryRun() {
 	const options = `"validateOnly": true, "requestId": "dry"`
 	_, dry, _ := strings.Cut(string(k.ok("CreateResource", "{%s, %s}", k.write(k.first), options)), `"spec"`)
 	dry, _, _ = strings.Cut(dry, `"since"`)
+	if k.settles {
+		dry, _, _ = strings.Cut(dry, `"status"`)
+	}
 	if real := k.create(k.kind, "a", k.first); dry == "" || !real.has(dry) {
 		k.t.Errorf("the dry run returned %s, but the real call %s", dry, real)
 	}
 	k.fails("already exists", "CreateResource", "{%s, %s}", k.write(k.first), options)
 	k.ok("UpdateResource", `{%s, "updateMask": "spec", %s}`, k.write(k.second), options)
-	k.ok("DeleteResource", "{%s, %s}", k.named(), options)
+	k.ok("DeleteResource", "{%s, %s}", k.deletion(), options)
 	k.expect(k.first, 1)
 }
 
@@ -261,7 +310,7 @@ func (k kindTest) dryRun() {
 func (k kindTest) retry() {
 	create := fmt.Sprintf(`{%s, "requestId": "create %s"}`, k.write(k.first), k.kind)
 	update := fmt.Sprintf(`{%s, "updateMask": "spec", "requestId": "update %s"}`, k.write(k.second), k.kind)
-	remove := fmt.Sprintf(`{%s, "requestId": "delete %s"}`, k.named(), k.kind)
+	remove := fmt.Sprintf(`{%s, "requestId": "delete %s"}`, k.deletion(), k.kind)
 	for range 2 {
 		k.ok("CreateResource", "%s", create)
 		k.ok("UpdateResource", "%s", update)
@@ -311,7 +360,7 @@ func (k kindTest) listAndWatch() {
 	receive(1)
 	k.ok("UpdateResource", `{%s, "updateMask": "meta.labels"}`, k.write("{}"))
 	receive(0, id)
-	k.ok("DeleteResource", `{"kind": %q, "name": "b"}`, k.kind)
+	k.ok("DeleteResource", `{"kind": %q, "name": "b", "force": true, "acceptLoss": true}`, k.kind)
 }
 
 func TestDryRunOnFullCatalog(t *testing.T) {
@@ -328,7 +377,7 @@ func TestReferencesDecideDeletion(t *testing.T) {
 	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["old", "shop", "default"]}`)
 	for _, project := range []string{"", "shop"} {
 		meta, spec := &argonv1.Meta{Name: "web", Project: project}, &argonv1.MachineSpec{DevicePools: []string{"gpu", "gpu"}}
-		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{Meta: meta, Spec: spec}))
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: meta, Spec: spec}))
 	}
 	w.root.fails("used by machines shop/web, web", "DeleteResource", gpu)
 	deletion := strings.Replace(manifest("{kind: device-pool, name: gpu}"), "{", `{"delete": true, `, 1)
@@ -402,7 +451,7 @@ func TestReferencesFollowRenames(t *testing.T) {
 	w.root.create("firewall-rule", "r", kindSamples["firewall-rule"].first)
 	w.root.ok("UpdateNetwork", `{"name": "net", "newName": "moved"}`)
 	w.root.create("network", "net", `{}`)
-	w.root.ok("SetMachine", `{"name": "web", "newName": "www"}`)
+	w.root.ok("UpdateMachine", `{"name": "web", "newName": "www"}`)
 	if r := w.root.ok("GetFirewallRule", `{"name": "r"}`); r.get("networkId") != "moved" || r.get("machineId") != "www" {
 		t.Errorf("after the renames: %s", r)
 	}
@@ -484,3 +533,5 @@ func TestPruneInAProjectSparesTheCluster(t *testing.T) {
 		}
 	}
 }
+
+func (k kindTest) deletion() string { return k.named() + `, "force": true, "acceptLoss": true` }

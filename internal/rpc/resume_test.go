@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -99,10 +100,10 @@ func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send fu
 func TestReadAppLogResumesEachInstance(t *testing.T) {
 	w := newFixture(t)
 	w.env.Instances = sinceEcho{}
-	w.must(w.store.Apps.Create(t.Context(), &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
+	w.must(w.store.Apps.Create(t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
 	for number := uint32(1); number <= 2; number++ {
-		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: "A", Epoch: 1},
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Kind: record.KindContainer, Assignment: &catalogv1.Assignment{ServerId: "A", Epoch: 1},
 			InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: number},
 		}))
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -22,7 +23,6 @@ func TestChangesHaveRevisions(t *testing.T) {
 	without := map[string]bool{
 		"SetCluster": true, "RemoveSnapshot": true, "RemoveShareSnapshot": true, "SetServer": true, "RemoveBackup": true,
 		"SetIdentityProvider": true, "SetConsoleCertificate": true, "RemoveCredential": true, "SetPassword": true, "SetTotp": true,
-		"SetRegistry": true, "RemoveRegistry": true, // Like a password, a login is only ever replaced as a whole.
 	}
 	found := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("argon.v1", func(d protoreflect.FileDescriptor) bool {
@@ -30,7 +30,7 @@ func TestChangesHaveRevisions(t *testing.T) {
 			for j := range d.Services().Get(i).Methods().Len() {
 				m := d.Services().Get(i).Methods().Get(j)
 				name := string(m.Name())
-				if !strings.HasPrefix(name, "Set") && !strings.HasPrefix(name, "Remove") || without[name] {
+				if !strings.HasPrefix(name, "Set") && !strings.HasPrefix(name, "Remove") && name != "DeleteResource" || without[name] {
 					continue
 				}
 				found++
@@ -41,7 +41,7 @@ func TestChangesHaveRevisions(t *testing.T) {
 		}
 		return true
 	})
-	if found < 7 {
+	if found < 6 {
 		t.Errorf("found only %d calls", found)
 	}
 }
@@ -53,21 +53,21 @@ func TestRevisions(t *testing.T) {
 	made := func() int64 {
 		spec := &argonv1.MachineSpec{}
 		machines.CompleteSpec(spec)
-		w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
+		w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Name: "web"}, Spec: spec, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
 		}))
-		res, err := call(t, w.machines.GetMachine, &argonv1.GetMachineRequest{Name: "web"})
+		res, err := client.Get[*argonv1.Machine](t.Context(), w.client, "web")
 		w.must(err)
-		return res.GetMachine().GetMachine().GetMeta().GetRevision()
+		return res.GetMeta().GetRevision()
 	}
 	label := func(revision int64, value string) (int64, error) {
-		res, err := call(t, w.machines.SetMachine, &argonv1.SetMachineRequest{Name: "web", Revision: revision, Labels: map[string]string{"k": value}})
-		return res.GetMachine().GetMachine().GetMeta().GetRevision(), err
+		res, err := client.Set[*argonv1.Machine](t.Context(), w.client, &client.Change{Name: "web", Revision: revision, Labels: map[string]string{"k": value}})
+		return res.GetResource().GetMachine().GetMeta().GetRevision(), err
 	}
 	first := made()
 	// Updates that the cluster itself makes to the record do not cause revision conflicts.
-	_, err := w.env.Store.Machines.Update(t.Context(), resource.SortedRecords(&w.env.View.State().Machines)[0].GetMeta().GetId(), func(m *argonv1.Machine) error {
-		m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
+	_, err := w.env.Store.Machines.Update(t.Context(), resource.SortedRecords(&w.env.View.State().Machines)[0].GetMeta().GetId(), func(m *catalogv1.Machine) error {
+		m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED}
 		return nil
 	})
 	w.must(err)
@@ -78,7 +78,7 @@ func TestRevisions(t *testing.T) {
 	if d := client.DetailOf(err); d.GetReason() != resource.ReasonConflict || d.GetChangedBy() != "server a" || d.GetChanged() == nil {
 		t.Errorf("error detail = %v", d)
 	}
-	_, err = call(t, w.machines.RemoveMachine, &argonv1.RemoveMachineRequest{Name: "web", Revision: first})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "machine", Name: "web", Revision: first})
 	wantError(t, err, connect.CodeAborted, "last by server a at ")
 	// A request succeeds if it carries the latest revision or none at all.
 	_, err = label(second, "3")

@@ -15,6 +15,7 @@ import (
 	"github.com/rogpeppe/go-internal/diff"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
@@ -155,7 +156,7 @@ func TestRevocationEndsStreams(t *testing.T) {
 
 // addRunningMachine adds the machine web, whose console is served by fakeConsoles.
 func (w *tenants) addRunningMachine(project string) {
-	w.must(w.store.Machines.Create(w.t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web", Project: project}, Assignment: &argonv1.Assignment{ServerId: "A"}}))
+	w.must(w.store.Machines.Create(w.t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web", Project: project}, Assignment: &catalogv1.Assignment{ServerId: "A"}}))
 }
 
 func TestAuditNamesPrivilegeChanges(t *testing.T) {

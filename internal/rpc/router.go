@@ -28,7 +28,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/servers"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
-	"github.com/argon-cluster/argon/internal/resource/stores"
 	"github.com/argon-cluster/argon/internal/resource/support"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/resource/usage"
@@ -124,7 +123,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		host,
 	}, with))
 	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{
-		apply.NewService(env, a.freezer, a.callOnBehalf), a.compose,
+		apply.NewService(env, a.callOnBehalf), a.compose,
 	}, with))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
 		standard.Service{Env: env, Kinds: kinds.All(), Watches: &a.watchers},
@@ -135,7 +134,6 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	}, with))
 	mux.Handle(argonv1connect.NewShareServiceHandler(shares.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewSnapshotServiceHandler(volumes.Snapshots{Env: env, Freezer: a.freezer}, with))
-	mux.Handle(argonv1connect.NewStoreServiceHandler(stores.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewTaskServiceHandler(tasks.Service{Env: env, Recorder: a.recorder}, with))
 	mux.Handle(argonv1connect.NewVolumeServiceHandler(volumeHandler{volumes.Service{Env: env, Freezer: a.freezer}}, with))
 	mux.Handle(argonv1connect.NewWatchServiceHandler(watchHandler{

@@ -31,7 +31,7 @@ func withKeys(w *fixture) {
 	w.must(err)
 	_, err = w.store.ChangeCluster(w.t.Context(), func(c *argonv1.Cluster) { c.SecretKeyId = id })
 	w.must(err)
-	w.must(w.store.Images.Create(w.t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "app"}, SourceFormat: string(image.App)}))
+	w.must(w.store.Images.Create(w.t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Id: "I", Name: "app"}, SourceFormat: string(image.App)}))
 	w.must(w.store.Networks.Create(w.t.Context(), &catalogv1.Network{Meta: &argonv1.Meta{Id: "N", Name: record.DefaultNetwork}, Spec: &argonv1.NetworkSpec{
 		Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.7.0.0/16"}}},
 	}}))
@@ -58,14 +58,17 @@ func TestSecret(t *testing.T) {
 	}
 	_, err := set("first-value")
 	w.must(err)
-	made, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(
-		&argonv1.SecretRef{Name: "db"}, &argonv1.SecretRef{Name: "db", Variable: "PASSWORD"},
-	)})
+	made, err := w.create(&argonv1.App{
+		Meta: &argonv1.Meta{Name: "app"},
+		Spec: specWithSecrets(
+			&argonv1.SecretRef{Name: "db"}, &argonv1.SecretRef{Name: "db", Variable: "PASSWORD"},
+		),
+	})
 	w.must(err)
-	uses := func(app *argonv1.App) []*argonv1.SecretRef {
+	uses := func(app *catalogv1.App) []*argonv1.SecretRef {
 		return app.GetSpec().GetTemplate().GetContainer().GetSecrets()
 	}
-	if u := uses(made.GetApp().GetApp()); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
+	if u := uses(w.storedApp(made.GetResource().GetApp())); u[0].GetPath() != "/run/secrets/db" || u[0].GetVersion() != 1 || u[1].GetPath() != "" {
 		t.Errorf("secret references = %v", u)
 	}
 	res, err := set("first-value")
@@ -100,7 +103,7 @@ func TestSecret(t *testing.T) {
 
 	// After the app's update has been rolled back automatically, setting the secret to the same
 	// value again retries the update.
-	_, err = w.store.Apps.Update(t.Context(), app.GetMeta().GetId(), func(app *argonv1.App) error {
+	_, err = w.store.Apps.Update(t.Context(), app.GetMeta().GetId(), func(app *catalogv1.App) error {
 		app.Spec = app.GetHistory()[0].GetSpec()
 		return nil
 	})
@@ -115,7 +118,7 @@ func TestSecret(t *testing.T) {
 
 	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "db")
 	wantError(t, err, connect.CodeFailedPrecondition, "used by app app")
-	_, err = call(t, w.apps.SetApp, &argonv1.SetAppRequest{Name: "app", Spec: specWithSecrets()})
+	_, err = client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "app", Fields: client.WholeSpec(), Spec: specWithSecrets()})
 	w.must(err)
 	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "db")
 	w.must(err)
@@ -143,7 +146,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 		{[]*argonv1.SecretRef{{Name: "key", Path: "etc/key"}}, connect.CodeInvalidArgument, "not an absolute file path"},
 		{[]*argonv1.SecretRef{{Name: "key"}, {Name: "key", Path: "/run/secrets/./key"}}, connect.CodeInvalidArgument, "/run/secrets/key is already in use"},
 	} {
-		_, err := call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(tt.uses...)})
+		_, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "app"}, Spec: specWithSecrets(tt.uses...)})
 		wantError(t, err, tt.code, tt.want)
 	}
 	_, err = w.setSecret("key", string(make([]byte, secrets.MaxSecret+1)))

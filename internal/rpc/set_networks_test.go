@@ -5,7 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -20,33 +22,33 @@ func TestSetNetworksOfRunningMachine(t *testing.T) {
 		_, err := createResource[*argonv1.Network](w, name, overlay(subnet))
 		w.must(err)
 	}
-	res, err := call(t, w.machines.CreateMachine, machineInNetworks("web", "shop", "lab=10.2.0.7", "user"))
+	res, err := w.create(machineInNetworks("web", "shop", "lab=10.2.0.7", "user"))
 	w.must(err)
-	was := res.GetMachine().GetMachine()
-	_, err = w.store.Machines.Update(t.Context(), was.GetMeta().GetId(), func(m *argonv1.Machine) error {
+	was := res.GetResource().GetMachine()
+	_, err = w.store.Machines.Update(t.Context(), was.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch = argonv1.DesiredState_DESIRED_STATE_RUNNING, "A", 1
 		return nil
 	})
 	w.must(err)
-	macs := func(m *argonv1.Machine) (list []string) {
+	macs := func(m *catalogv1.Machine) (list []string) {
 		for _, n := range m.GetSpec().GetNetworks() {
 			list = append(list, n.GetMac())
 		}
 		return list
 	}
-	had := macs(was)
+	had := macs(w.stored(was))
 	set := func(joins []string, leaves ...string) ([]string, []string, error) {
-		req := &argonv1.SetMachineRequest{Name: "web", LeaveNetworks: leaves}
+		req := &client.Change{Name: "web", Devices: &client.Devices{Leave: leaves}}
 		for _, n := range joins {
 			name, rest, _ := strings.Cut(n, "=")
 			i := &argonv1.NetworkInterface{NetworkId: name}
 			if address, mac, _ := strings.Cut(rest, "="); address != "" {
 				i.Addresses, i.Mac = []string{address}, mac
 			}
-			req.JoinNetworks = append(req.JoinNetworks, i)
+			req.Devices.Join = append(req.Devices.Join, i)
 		}
-		res, err := call(t, w.machines.SetMachine, req)
-		return macs(res.GetMachine().GetMachine()), res.GetMachine().GetPendingHotplug(), err
+		res, err := client.Set[*argonv1.Machine](t.Context(), w.client, req)
+		return macs(w.stored(res.GetResource().GetMachine())), res.GetResource().GetMachine().GetStatus().GetPendingHotplug(), err
 	}
 
 	now, changing, err := set([]string{"far", "lab=10.2.0.8"}, "lab")

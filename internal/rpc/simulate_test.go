@@ -8,6 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/controller/whatif"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -18,7 +19,7 @@ func TestSimulate(t *testing.T) {
 	w := newFixture(t)
 	api := New(w.local, w.env.Log)
 	w.serve(ForSocket(api.Handler()))
-	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+	w.must(w.store.Volumes.Create(t.Context(), &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: resource.MiB, DesiredReplicas: 1, NextReplicaId: 2, Epoch: 1,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "B", State: resourcetest.InSync}},
 	}))

@@ -7,12 +7,15 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
@@ -24,13 +27,13 @@ func withSlowSnapshots(t *testing.T) (*fixture, *API) {
 	w := newFixture(t)
 	api := New(w.local, w.env.Log)
 	w.serve(ForSocket(api.Handler()))
-	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+	w.must(w.store.Volumes.Create(t.Context(), &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "V", Name: "root"}, SizeBytes: resource.MiB, DesiredReplicas: 1, Epoch: 1,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}},
 	}))
-	w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"V"}},
-		Assignment: &argonv1.Assignment{ServerId: "A"}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		Assignment: &catalogv1.Assignment{ServerId: "A"}, Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 	}))
 	return w, api
 }
@@ -77,7 +80,7 @@ func TestSnapshotConsistency(t *testing.T) {
 		{"expired-elsewhere", "B", nil, true, crash},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w.machine(func(m *argonv1.Machine) { m.Assignment.ServerId = c.server })
+			w.machine(func(m *catalogv1.Machine) { m.Assignment.ServerId = c.server })
 			limit, thawed := time.Hour, make(chan struct{})
 			if c.expires {
 				limit = time.Nanosecond
@@ -115,7 +118,7 @@ func TestSnapshotConsistency(t *testing.T) {
 // thaw the guest while the first freeze still needs it frozen.
 func TestFreezesDoNotOverlap(t *testing.T) {
 	w, api := withSlowSnapshots(t)
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}}
 	first, err := api.freezer.FreezeLocal(t.Context(), w.env, m)
 	w.must(err)
 	impatient, cancel := context.WithCancel(t.Context())
@@ -157,14 +160,16 @@ func TestInterruptedCopyLeavesNoSnapshot(t *testing.T) {
 // A copy of a half-imported volume would look complete, and could keep a failed import from removing its volume.
 func TestVolumeIsUnusableDuringImport(t *testing.T) {
 	w, api := withSlowSnapshots(t)
-	w.must(w.store.Volumes.Create(t.Context(), &argonv1.Volume{
+	w.must(w.store.Volumes.Create(t.Context(), &catalogv1.Volume{
 		Meta: &argonv1.Meta{Name: "half"}, SizeBytes: resource.MiB, DesiredReplicas: 1, Epoch: 1,
 		Replicas:     []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}},
 		TemporaryFor: &argonv1.DaemonRun{ServerId: "A"},
 	}))
 	_, snapshotErr := volumes.Snapshots{Env: api.local.Env(), Freezer: api.freezer}.CreateSnapshot(t.Context(), &argonv1.CreateSnapshotRequest{Volume: "half", Name: "s"})
-	_, setErr := volumes.Service{Env: api.local.Env()}.SetVolume(t.Context(), &argonv1.SetVolumeRequest{Name: "half", DeletionProtection: new(true)})
-	for call, err := range map[string]error{"CreateSnapshot": snapshotErr, "SetVolume": setErr} {
+	_, setErr := standard.For(api.local.Env(), volumes.Kind()).UpdateResource(t.Context(), &argonv1.UpdateResourceRequest{
+		Resource: schema.Wrap(&argonv1.Volume{Meta: &argonv1.Meta{Name: "half", DeletionProtection: true}}),
+	})
+	for call, err := range map[string]error{"CreateSnapshot": snapshotErr, "UpdateVolume": setErr} {
 		if e, ok := errors.AsType[*resource.Error](err); !ok || e.Detail.GetReason() != resource.ReasonBusy {
 			t.Errorf("%s returned %v", call, err)
 		}

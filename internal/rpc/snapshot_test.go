@@ -9,7 +9,9 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -18,7 +20,7 @@ func withVolume(t *testing.T, name string) *fixture {
 	t.Helper()
 	w := newFixture(t)
 	w.agents()
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: name, SizeBytes: 8 * resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: name}, Spec: &argonv1.VolumeSpec{SizeBytes: 8 * resource.MiB}})
 	w.must(err)
 	return w
 }
@@ -29,11 +31,11 @@ func (w *fixture) snapshot(volume, name string) error {
 }
 
 // updateVolume changes a volume's record directly, bypassing the API.
-func (w *fixture) updateVolume(name string, change func(*argonv1.Volume)) {
+func (w *fixture) updateVolume(name string, change func(*catalogv1.Volume)) {
 	w.t.Helper()
 	v, err := w.store.Volumes.ByName(w.t.Context(), name)
 	w.must(err)
-	_, err = w.store.Volumes.Update(w.t.Context(), v.GetMeta().GetId(), func(v *argonv1.Volume) error {
+	_, err = w.store.Volumes.Update(w.t.Context(), v.GetMeta().GetId(), func(v *catalogv1.Volume) error {
 		change(v)
 		return nil
 	})
@@ -76,24 +78,24 @@ func TestSnapshots(t *testing.T) {
 func TestClones(t *testing.T) {
 	w := withVolume(t, "db")
 	w.must(w.snapshot("db", "monday"))
-	create := func(change func(*argonv1.CreateVolumeRequest)) (*argonv1.CreateVolumeResponse, error) {
-		req := &argonv1.CreateVolumeRequest{Name: "copy", SnapshotVolume: "db", Snapshot: "monday"}
+	create := func(change func(*argonv1.Volume)) (*argonv1.CreateResourceResponse, error) {
+		req := &argonv1.Volume{Meta: &argonv1.Meta{Name: "copy"}, Spec: &argonv1.VolumeSpec{SnapshotVolume: "db", Snapshot: "monday"}}
 		change(req)
-		return call(t, w.volumes.CreateVolume, req)
+		return w.create(req)
 	}
-	res, err := create(func(*argonv1.CreateVolumeRequest) {})
+	res, err := create(func(*argonv1.Volume) {})
 	w.must(err)
-	if v := res.GetVolume(); v.GetVolume().GetSizeBytes() != 8*resource.MiB || v.GetBase() != "snapshot db/monday" || len(v.GetVolume().GetReplicas()) != 2 {
+	if v := res.GetResource().GetVolume(); v.GetStatus().GetSizeBytes() != 8*resource.MiB || v.GetStatus().GetBase() != "snapshot db/monday" || len(v.GetStatus().GetReplicas()) != 2 {
 		t.Errorf("got %v", v)
 	}
 	for substr, c := range map[string]struct {
 		code   connect.Code
-		change func(*argonv1.CreateVolumeRequest)
+		change func(*argonv1.Volume)
 	}{
-		"VOLUME/SNAPSHOT":        {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SnapshotVolume = "x", "" }},
-		"an image or a snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Image = "x", "debian" }},
-		`no snapshot "friday"`:   {connect.CodeNotFound, func(r *argonv1.CreateVolumeRequest) { r.Name, r.Snapshot = "x", "friday" }},
-		"too small for snapshot": {connect.CodeInvalidArgument, func(r *argonv1.CreateVolumeRequest) { r.Name, r.SizeBytes = "x", resource.MiB }},
+		"VOLUME/SNAPSHOT":        {connect.CodeInvalidArgument, func(r *argonv1.Volume) { r.Meta.Name, r.Spec.SnapshotVolume = "x", "" }},
+		"an image or a snapshot": {connect.CodeInvalidArgument, func(r *argonv1.Volume) { r.Meta.Name, r.Spec.Image = "x", "debian" }},
+		`no snapshot "friday"`:   {connect.CodeNotFound, func(r *argonv1.Volume) { r.Meta.Name, r.Spec.Snapshot = "x", "friday" }},
+		"too small for snapshot": {connect.CodeInvalidArgument, func(r *argonv1.Volume) { r.Meta.Name, r.Spec.SizeBytes = "x", resource.MiB }},
 	} {
 		_, err := create(c.change)
 		wantError(t, err, c.code, substr)
@@ -101,18 +103,18 @@ func TestClones(t *testing.T) {
 
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: "monday"})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume copy is based on snapshot db/monday")
-	_, err = call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db"})
+	_, err = w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "db"})
 	wantError(t, err, connect.CodeFailedPrecondition, "volume copy is based on snapshots of volume db")
 	gone, err := call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: "monday", Flatten: true})
 	w.must(err)
 	if !slices.Equal(gone.GetWaitsFor(), []string{"copy"}) {
 		t.Errorf("WaitsFor = %v", gone.GetWaitsFor())
 	}
-	_, err = create(func(r *argonv1.CreateVolumeRequest) { r.Name = "late" })
+	_, err = create(func(r *argonv1.Volume) { r.Meta.Name = "late" })
 	wantError(t, err, connect.CodeFailedPrecondition, "being removed")
-	view, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "db"})
+	view, err := client.Get[*argonv1.Volume](t.Context(), w.client, "db")
 	w.must(err)
-	if a := view.GetVolume().GetActivity(); len(a) != 1 || !strings.Contains(a[0], "once volume copy is flattened") {
+	if a := view.GetStatus().GetActivity(); len(a) != 1 || !strings.Contains(a[0], "once volume copy is flattened") {
 		t.Errorf("activity %q", a)
 	}
 }
@@ -121,22 +123,28 @@ func TestClones(t *testing.T) {
 func TestClonesStayNearTheirParent(t *testing.T) {
 	w := withVolume(t, "db")
 	w.must(w.snapshot("db", "monday"))
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].ReplicaIds = v.Snapshots[0].ReplicaIds[:1] })
-	parent, err := call(t, w.volumes.GetVolume, &argonv1.GetVolumeRequest{Name: "db"})
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Snapshots[0].ReplicaIds = v.Snapshots[0].ReplicaIds[:1] })
+	parent, err := client.Get[*argonv1.Volume](t.Context(), w.client, "db")
 	w.must(err)
-	res, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "copy", SnapshotVolume: "db", Snapshot: "monday"})
+	res, err := w.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "copy"},
+		Spec: &argonv1.VolumeSpec{SnapshotVolume: "db", Snapshot: "monday"},
+	})
 	w.must(err)
-	at := res.GetVolume().GetVolume().GetReplicas()
-	if len(at) != 1 || at[0].GetServerId() != parent.GetVolume().GetVolume().GetReplicas()[0].GetServerId() || len(res.GetWarnings()) != 1 {
+	at := res.GetResource().GetVolume().GetStatus().GetReplicas()
+	if len(at) != 1 || at[0].GetServerId() != parent.GetStatus().GetReplicas()[0].GetServerId() || len(res.GetWarnings()) != 1 {
 		t.Errorf("replicas %v, warnings %q", at, res.GetWarnings())
 	}
 }
 
 func TestMachineSnapshot(t *testing.T) {
 	w := withVolume(t, "root")
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "data", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"root", "data"}}, Stopped: true})
+	_, err = w.create(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"},
+		Spec: &argonv1.MachineSpec{Stopped: true, VolumeIds: []string{"root", "data"}},
+	})
 	w.must(err)
 	w.must(w.snapshot("data", "taken-alone"))
 	res, err := call(t, w.snaps.CreateSnapshot, &argonv1.CreateSnapshotRequest{Machine: "web", Name: "monday"})
@@ -150,13 +158,13 @@ func TestMachineSnapshot(t *testing.T) {
 	wantError(t, err, connect.CodeNotFound, "root has no snapshot")
 	back, err := call(t, w.snaps.RollBack, &argonv1.RollBackRequest{Machine: "web", Name: "monday"})
 	w.must(err)
-	if v := back.GetVolumes(); len(v) != 2 || v[0].GetVolume().GetRollbackTo() == 0 || v[1].GetVolume().GetRollbackTo() == 0 {
+	if v := back.GetVolumes(); len(v) != 2 || v[0].GetStatus().GetRollbackTo() == 0 || v[1].GetStatus().GetRollbackTo() == 0 {
 		t.Errorf("rolled back %v", v)
 	}
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Machine: "web", Name: "monday"})
 	wantError(t, err, connect.CodeFailedPrecondition, "target of a rollback in progress")
 	for _, name := range []string{"root", "data"} {
-		w.updateVolume(name, func(v *argonv1.Volume) { v.RollbackTo = 0 })
+		w.updateVolume(name, func(v *catalogv1.Volume) { v.RollbackTo = 0 })
 	}
 	_, err = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Machine: "web", Name: "monday"})
 	w.must(err)
@@ -173,12 +181,12 @@ func TestRollbackIsRefused(t *testing.T) {
 		_, err := call(t, w.snaps.RollBack, &argonv1.RollBackRequest{Volume: "db", Name: "monday"})
 		return err
 	}
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Attachment = &argonv1.Attachment{ServerId: "B", Connected: true} })
 	wantError(t, roll(), connect.CodeFailedPrecondition, "in use by a connected client")
-	_, err := call(t, w.volumes.RemoveVolume, &argonv1.RemoveVolumeRequest{Name: "db", AcceptLoss: true})
+	_, err := w.remove(&argonv1.DeleteResourceRequest{Kind: "volume", Name: "db", AcceptLoss: true})
 	wantError(t, err, connect.CodeFailedPrecondition, "in use by a connected client")
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Attachment = nil })
-	_, err = call(t, w.machines.CreateMachine, &argonv1.CreateMachineRequest{Name: "web", Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Attachment = nil })
+	_, err = w.create(&argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"db"}}})
 	w.must(err)
 	wantError(t, roll(), connect.CodeFailedPrecondition, "machine web uses volume db and is running")
 	_, err = call(t, w.machines.StopMachine, &argonv1.StopMachineRequest{Name: "web"})
@@ -190,12 +198,12 @@ func TestRollbackIsRefused(t *testing.T) {
 
 func TestResize(t *testing.T) {
 	w := withVolume(t, "db")
-	resize := func(size uint64) (*argonv1.ResizeVolumeResponse, error) {
-		return call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "db", SizeBytes: size})
+	resize := func(size uint64) (*argonv1.UpdateResourceResponse, error) {
+		return client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "db", Spec: &argonv1.VolumeSpec{SizeBytes: size}})
 	}
 	for _, size := range []uint64{16 * resource.MiB, 16 * resource.MiB} { // Resizing to the current size succeeds.
 		res, err := resize(size)
-		if err != nil || res.GetVolume().GetVolume().GetSizeBytes() != size {
+		if err != nil || res.GetResource().GetVolume().GetStatus().GetSizeBytes() != size {
 			t.Errorf("got %v, %v", res, err)
 		}
 	}
@@ -203,7 +211,7 @@ func TestResize(t *testing.T) {
 	wantError(t, err, connect.CodeInvalidArgument, "cannot shrink")
 	_, err = resize(17*resource.MiB + 1)
 	wantError(t, err, connect.CodeInvalidArgument, "multiple of 1 MiB")
-	_, err = call(t, w.volumes.ResizeVolume, &argonv1.ResizeVolumeRequest{Name: "none", SizeBytes: resource.MiB})
+	_, err = client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{Name: "none", Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	wantError(t, err, connect.CodeNotFound, "none")
 }
 
@@ -217,7 +225,7 @@ func TestScrubRequestIsIdempotent(t *testing.T) {
 	if a, b := scrub(), scrub(); a != 1 || b != 1 {
 		t.Errorf("repeated request returned scrub numbers %d and %d, want 1 and 1", a, b)
 	}
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Scrub.Finished = 1 })
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Scrub.Finished = 1 })
 	if n := scrub(); n != 2 {
 		t.Errorf("next scrub number = %d, want 2", n)
 	}
@@ -228,10 +236,13 @@ func TestFlatten(t *testing.T) {
 	_, err := call(t, w.volumes.FlattenVolume, &argonv1.FlattenVolumeRequest{Name: "db"})
 	wantError(t, err, connect.CodeFailedPrecondition, "has no base")
 	w.must(w.snapshot("db", "monday"))
-	_, err = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "copy", SnapshotVolume: "db", Snapshot: "monday"})
+	_, err = w.create(&argonv1.Volume{
+		Meta: &argonv1.Meta{Name: "copy"},
+		Spec: &argonv1.VolumeSpec{SnapshotVolume: "db", Snapshot: "monday"},
+	})
 	w.must(err)
 	res, err := call(t, w.volumes.FlattenVolume, &argonv1.FlattenVolumeRequest{Name: "copy"})
-	if err != nil || !res.GetVolume().GetVolume().GetBase().GetFlattening() {
+	if err != nil || !res.GetVolume().GetStatus().GetFlattening() {
 		t.Errorf("got %v, %v", res, err)
 	}
 }
@@ -246,7 +257,10 @@ func TestCloneRacesWithSnapshotRemoval(t *testing.T) {
 		var made, removed error
 		var both sync.WaitGroup
 		both.Go(func() {
-			_, made = call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: clone, SnapshotVolume: "db", Snapshot: snapshot})
+			_, made = w.create(&argonv1.Volume{
+				Meta: &argonv1.Meta{Name: clone},
+				Spec: &argonv1.VolumeSpec{SnapshotVolume: "db", Snapshot: snapshot},
+			})
 		})
 		both.Go(func() {
 			_, removed = call(t, w.snaps.RemoveSnapshot, &argonv1.RemoveSnapshotRequest{Volume: "db", Name: snapshot})

@@ -6,8 +6,10 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -29,21 +31,26 @@ func TestParentStorageConstraints(t *testing.T) {
 	}
 	for _, c := range [][2]string{{"db", "copy"}, {"copy", "second"}} {
 		w.must(w.snapshot(c[0], "monday"))
-		_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: c[1], SnapshotVolume: c[0], Snapshot: "monday"})
+		_, err := w.create(&argonv1.Volume{
+			Meta: &argonv1.Meta{Name: c[1]},
+			Spec: &argonv1.VolumeSpec{SnapshotVolume: c[0], Snapshot: "monday"},
+		})
 		w.must(err)
 	}
-	get := func(name string) *argonv1.Volume {
+	get := func(name string) *catalogv1.Volume {
 		v, err := w.store.Volumes.ByName(t.Context(), name)
 		w.must(err)
 		return v
 	}
-	_, err := call(t, w.volumes.CreateVolume, &argonv1.CreateVolumeRequest{Name: "memory", SizeBytes: resource.MiB})
+	_, err := w.create(&argonv1.Volume{Meta: &argonv1.Meta{Name: "memory"}, Spec: &argonv1.VolumeSpec{SizeBytes: resource.MiB}})
 	w.must(err)
-	w.must(w.store.Checkpoints.Create(t.Context(), &argonv1.Checkpoint{
+	w.must(w.store.Checkpoints.Create(t.Context(), &catalogv1.Checkpoint{
 		Meta: &argonv1.Meta{Id: "K", Name: "then"}, MemoryVolumeId: get("memory").GetMeta().GetId(), Snapshots: map[string]uint32{get("db").GetMeta().GetId(): 1},
 	}))
 	set := func(name string, want *argonv1.Storage) error {
-		_, err := call(t, w.volumes.SetVolume, &argonv1.SetVolumeRequest{Name: name, Storage: want})
+		_, err := client.Set[*argonv1.Volume](t.Context(), w.client, &client.Change{
+			Name: name, Fields: []string{"storage"}, Spec: &argonv1.VolumeSpec{Storage: want},
+		})
 		return err
 	}
 	bound := func(want *argonv1.Storage, names ...string) {
@@ -55,14 +62,14 @@ func TestParentStorageConstraints(t *testing.T) {
 		}
 	}
 
-	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+	w.updateVolume("second", func(v *catalogv1.Volume) { v.Storage = onlyOn("room", "2") })
 	wantError(t, set("db", onlyOn("room", "1")), connect.CodeFailedPrecondition, "volume second shares its data and is constrained to room=2")
-	w.updateVolume("second", func(v *argonv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
+	w.updateVolume("second", func(v *catalogv1.Volume) { v.Storage, v.DesiredReplicas = nil, 3 })
 	wantCode(t, set("db", onlyOn("room", "1")), errcode.FromReason(resource.ReasonNoCapacity), "volume second needs 3 servers")
 	bound(nil, "db", "copy")
-	w.updateVolume("second", func(v *argonv1.Volume) { v.DesiredReplicas = 2 })
+	w.updateVolume("second", func(v *catalogv1.Volume) { v.DesiredReplicas = 2 })
 	for _, name := range []string{"db", "copy"} { // An inherited constraint changes with the parent's.
-		w.updateVolume(name, func(v *argonv1.Volume) { v.Storage = onlyOn("room", "2") })
+		w.updateVolume(name, func(v *catalogv1.Volume) { v.Storage = onlyOn("room", "2") })
 	}
 	w.must(set("db", onlyOn("room", "1")))
 	bound(onlyOn("room", "1"), "db", "copy", "second", "memory")
@@ -71,7 +78,7 @@ func TestParentStorageConstraints(t *testing.T) {
 
 	nvme := &argonv1.Storage{Class: "nvme"}
 	wantError(t, set("db", nvme), connect.CodeFailedPrecondition, "volume copy is based on it there")
-	w.updateVolume("copy", func(v *argonv1.Volume) { v.Base.Flattening = true })
+	w.updateVolume("copy", func(v *catalogv1.Volume) { v.Base.Flattening = true })
 	w.must(set("db", nvme))
 	wantError(t, set("copy", nvme), connect.CodeFailedPrecondition, "volume second is based on it there")
 	w.must(set("second", nvme))

@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -16,19 +17,19 @@ func TestStoreKeyIsProtected(t *testing.T) {
 	withKeys(w)
 	_, err := w.setSecret("key", "x")
 	w.must(err)
-	w.must(w.store.Stores.Create(t.Context(), &argonv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}, Ceph: &argonv1.CephConnection{KeySecret: "key"}}))
+	w.must(w.store.Stores.Create(t.Context(), &catalogv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}, Ceph: &argonv1.CephConnection{KeySecret: "key"}}))
 
 	_, err = w.setSecret("key", "x")
 	wantError(t, err, connect.CodeFailedPrecondition, "is the key of store big")
 	err = client.Delete[*argonv1.Secret](w.t.Context(), w.client, "key")
 	wantError(t, err, connect.CodeFailedPrecondition, "is the key of store big")
-	_, err = call(t, w.apps.CreateApp, &argonv1.CreateAppRequest{Name: "app", Spec: specWithSecrets(&argonv1.SecretRef{Name: "key"})})
+	_, err = w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "app"}, Spec: specWithSecrets(&argonv1.SecretRef{Name: "key"})})
 	wantError(t, err, connect.CodePermissionDenied, "is the key of store big")
 }
 
 func TestNewDefaultStoreConflictsWithItsRemoval(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.store.Stores.Create(t.Context(), &argonv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}}))
+	w.must(w.store.Stores.Create(t.Context(), &catalogv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}}))
 	store, err := w.store.Stores.Get(t.Context(), "B")
 	w.must(err)
 	store.Removing = true

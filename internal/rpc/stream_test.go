@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -29,7 +30,7 @@ func withSnapshotData(t *testing.T) (w *fixture, fake *fakeVolumes, monday, tues
 	clear(tuesday[6*resource.MiB : 6*resource.MiB+64<<10])
 	w.must(w.snapshot("db", "monday"))
 	w.must(w.snapshot("db", "tuesday"))
-	w.updateVolume("db", func(v *argonv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Snapshots[0].Generation, v.Snapshots[1].Generation = 10, 20 })
 	v, err := w.store.Volumes.ByName(t.Context(), "db")
 	w.must(err)
 	id := v.GetMeta().GetId()
@@ -53,7 +54,7 @@ func (w *fixture) export(req *argonv1.ExportVolumeRequest) ([]byte, error) {
 	return b.Bytes(), s.Err()
 }
 
-func (w *fixture) importVolume(name string, data []byte) (*argonv1.VolumeView, error) {
+func (w *fixture) importVolume(name string, data []byte) (*argonv1.Volume, error) {
 	s := opened(w.volumes.ImportVolume(w.t.Context()))
 	_ = s.Send(&argonv1.ImportVolumeRequest{Part: &argonv1.ImportVolumeRequest_Header_{Header: &argonv1.ImportVolumeRequest_Header{Name: name}}})
 	for chunk := range slices.Chunk(data, 100_000) {
@@ -160,7 +161,7 @@ func TestImportStreams(t *testing.T) {
 
 	v, err := w.importVolume("copy", whole)
 	w.must(err)
-	if s := v.GetVolume().GetSnapshots(); !bytes.Equal(copied.data, monday) || len(s) != 1 || s[0].GetName() != "monday" || len(v.GetVolume().GetMeta().GetLabels()) != 0 {
+	if s := v.GetStatus().GetSnapshots(); !bytes.Equal(copied.data, monday) || len(s) != 1 || s[0].GetName() != "monday" || len(v.GetMeta().GetLabels()) != 0 {
 		t.Fatalf("imported %v, equal: %v", v, bytes.Equal(copied.data, monday))
 	}
 	_, err = w.importVolume("copy", whole)
@@ -171,8 +172,8 @@ func TestImportStreams(t *testing.T) {
 	// An incremental stream is rejected if it is damaged, or if the volume has been written since
 	// the stream's base snapshot. If the stream cannot be applied completely, the volume is rolled
 	// back.
-	id := v.GetVolume().GetMeta().GetId()
-	w.updateVolume("copy", func(v *argonv1.Volume) { v.Snapshots[0].Generation = 3 })
+	id := v.GetMeta().GetId()
+	w.updateVolume("copy", func(v *catalogv1.Volume) { v.Snapshots[0].Generation = 3 })
 	_, err = w.importVolume("copy", flip(diff, len(diff)-70))
 	wantError(t, err, connect.CodeInvalidArgument, "nothing was changed")
 	if !bytes.Equal(copied.data, monday) {
@@ -188,7 +189,7 @@ func TestImportStreams(t *testing.T) {
 	if err == nil || !bytes.Contains([]byte(err.Error()), []byte("on fire")) {
 		t.Errorf("import to a failing disk: %v", err)
 	}
-	w.updateVolume("copy", func(v *argonv1.Volume) {
+	w.updateVolume("copy", func(v *catalogv1.Volume) {
 		if v.GetRollbackTo() != 1 {
 			t.Error("partial import was not rolled back")
 		}
@@ -198,7 +199,7 @@ func TestImportStreams(t *testing.T) {
 	copied.fails = nil
 	v, err = w.importVolume("copy", diff)
 	w.must(err)
-	if s := v.GetVolume().GetSnapshots(); !bytes.Equal(copied.data, tuesday) || len(s) != 2 || s[1].GetName() != "tuesday" {
+	if s := v.GetStatus().GetSnapshots(); !bytes.Equal(copied.data, tuesday) || len(s) != 2 || s[1].GetName() != "tuesday" {
 		t.Errorf("after incremental import: %v, equal: %v", v, bytes.Equal(copied.data, tuesday))
 	}
 }

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 )
@@ -18,6 +20,12 @@ const cancelGrace = 5 * time.Second
 // StartTasks makes the API record tasks and accept uploads until ctx is canceled. The caller must
 // call stop, which ends the background work and waits for it.
 func (a *API) StartTasks(ctx context.Context) (stop func()) { return a.recorder.Start(ctx) }
+
+// permissionOfTask is like permissionFor, for a result of tasks.Procedure.
+func permissionOfTask(procedure string) *argonv1.Permission {
+	procedure, kind, _ := strings.Cut(procedure, "#")
+	return permissionFor(procedure, &argonv1.GetResourceRequest{Kind: kind})
+}
 
 // taskInterceptor records long operations as tasks. It must run after authorization.
 type taskInterceptor struct{ api *API }
@@ -44,6 +52,7 @@ func (i taskInterceptor) observe(ctx context.Context, procedure string, handle f
 func (i taskInterceptor) unary(
 	ctx context.Context, procedure string, request any, run func(context.Context) (response any, _ error),
 ) error {
+	procedure = tasks.Procedure(procedure, request)
 	if !i.observes(ctx, procedure) {
 		_, err := run(ctx)
 		return err

@@ -93,7 +93,7 @@ func TestCancelMigrationTask(t *testing.T) {
 	w.must(err)
 	task := w.awaitTask("Live-migrate machine web to b", "running")
 	w.must(w.cancelTask(task))
-	_, err = w.store.Machines.Update(t.Context(), id, func(m *argonv1.Machine) error {
+	_, err = w.store.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
 		a := m.GetAssignment()
 		a.Migration, a.LastMigration = nil, &argonv1.MigrationReport{Id: a.GetMigration().GetId(), Failure: "aborted", Cancelled: a.GetMigration().GetCancel()}
 		return nil

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -48,7 +49,7 @@ func newTenants(t *testing.T) *tenants {
 	w.root = actor{t: t, server: w.listen(ForSocket(w.api.Handler())), header: http.Header{}}
 	for _, project := range []string{"shop", "lab"} {
 		w.root.ok("CreateProject", `{"name": %q}`, project)
-		w.must(w.store.Images.Create(t.Context(), &argonv1.Image{Meta: &argonv1.Meta{Name: "app", Project: project}, SourceFormat: string(image.App)}))
+		w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{Meta: &argonv1.Meta{Name: "app", Project: project}, SourceFormat: string(image.App)}))
 	}
 	return w
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -47,8 +48,8 @@ func TestTraceQueriesServer(t *testing.T) {
 	w.setPeers(onePeer{"B", b.listener})
 	w.env.Route = route("203.0.113.1")
 	for on, want := range map[string]string{"A": "egress from a with source 203.0.113.1", "B": "egress from b with source 203.0.113.2"} {
-		w.must(w.store.Machines.Create(t.Context(), &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: "on" + on}, Assignment: &argonv1.Assignment{ServerId: on}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Name: "on" + on}, Assignment: &catalogv1.Assignment{ServerId: on}, Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 		}))
 		res, err := call(t, w.networks.TraceNetwork, &argonv1.TraceNetworkRequest{From: "on" + on, To: "198.51.100.7"})
 		if err != nil || !slices.Contains(res.GetHops(), want) {

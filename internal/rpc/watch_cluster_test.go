@@ -39,7 +39,7 @@ func TestWatchClusterSurvivesQuorumLoss(t *testing.T) {
 	await("the initial state", func(r response) bool { return r.GetSynced() && r.GetStatus() != nil })
 	m := w.addRunningMachine("web")
 	await("the machine", func(r response) bool {
-		return slices.ContainsFunc(r.GetObjects(), func(o *argonv1.WatchedObject) bool { return o.GetMachine().GetServerName() == "a" })
+		return slices.ContainsFunc(r.GetObjects(), func(o *argonv1.WatchedObject) bool { return o.GetMachine().GetStatus().GetServerName() == "a" })
 	})
 	w.etcd.Stop()
 	await("the loss of quorum", func(r response) bool { return r.GetStatus().GetState() == argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM })

@@ -6,6 +6,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -13,24 +14,24 @@ import (
 // error.
 func TestWatchMachine(t *testing.T) {
 	w := newFixture(t)
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Name: "web"}}
 	w.must(w.env.Store.Machines.Create(t.Context(), m))
-	watch, err := w.machines.WatchMachine(t.Context(), &argonv1.WatchMachineRequest{Name: "web"})
+	watch, err := w.client.Resources.WatchResources(t.Context(), &argonv1.WatchResourcesRequest{Kind: "machine", Name: "web"})
 	w.must(err)
 	defer watch.Close()
 	next := func() argonv1.MachineState {
 		if !watch.Receive() {
 			t.Fatal(watch.Err())
 		}
-		return watch.Msg().GetMachine().GetMachine().GetStatus().GetState()
+		return watch.Msg().GetResources()[0].GetMachine().GetStatus().GetState()
 	}
 	if got := next(); got != argonv1.MachineState_MACHINE_STATE_UNSPECIFIED {
 		t.Errorf("first state = %v", got)
 	}
 	// A change to another machine sends nothing, so the next message is about this machine.
-	w.must(w.env.Store.Machines.Create(t.Context(), &argonv1.Machine{Meta: &argonv1.Meta{Name: "other"}}))
+	w.must(w.env.Store.Machines.Create(t.Context(), &catalogv1.Machine{Meta: &argonv1.Meta{Name: "other"}}))
 	m = proto.CloneOf(m)
-	m.Status = &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
+	m.Status = &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
 	w.must(w.env.Store.Machines.Put(t.Context(), m))
 	if got := next(); got != argonv1.MachineState_MACHINE_STATE_RUNNING {
 		t.Errorf("second state = %v", got)
@@ -44,11 +45,11 @@ func TestWatchMachine(t *testing.T) {
 
 func TestWatchVolume(t *testing.T) {
 	w := newFixture(t)
-	w.must(w.env.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
-	watch, err := w.volumes.WatchVolume(t.Context(), &argonv1.WatchVolumeRequest{Name: "db"})
+	w.must(w.env.Store.Volumes.Create(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Name: "db"}}))
+	watch, err := w.client.Resources.WatchResources(t.Context(), &argonv1.WatchResourcesRequest{Kind: "volume", Name: "db"})
 	w.must(err)
 	defer watch.Close()
-	if !watch.Receive() || watch.Msg().GetVolume().GetVolume().GetMeta().GetName() != "db" {
+	if !watch.Receive() || watch.Msg().GetResources()[0].GetVolume().GetMeta().GetName() != "db" {
 		t.Errorf("%v, %v", watch.Msg(), watch.Err())
 	}
 }

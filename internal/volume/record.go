@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -21,7 +22,7 @@ type Primary struct {
 // Take assigns the volume to a new primary and increments the epoch. It must be called inside a
 // compare-and-swap. It reports whether the previous attachment ended cleanly. Only the caller
 // learns this, because Take clears the record's clean flag.
-func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error) {
+func Take(v *catalogv1.Volume, h Primary, now time.Time) (wasClean bool, err error) {
 	if v.GetRemoving() {
 		return false, fmt.Errorf("volume %s is being removed", v.GetMeta().GetName())
 	}
@@ -35,7 +36,7 @@ func Take(v *argonv1.Volume, h Primary, now time.Time) (wasClean bool, err error
 // Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch. A
 // primary passes its own epoch. A caller that made a decision from an earlier copy of the record
 // passes the epoch of that copy.
-func Deposed(v *argonv1.Volume, epoch uint64) error {
+func Deposed(v *catalogv1.Volume, epoch uint64) error {
 	if v.GetEpoch() == epoch {
 		return nil
 	}
@@ -46,7 +47,7 @@ func Deposed(v *argonv1.Volume, epoch uint64) error {
 var ErrMoveChanged = errors.New("the move was canceled or restarted")
 
 // CheckMoveAttempt returns ErrMoveChanged unless the volume's record names the given attempt.
-func CheckMoveAttempt(v *argonv1.Volume, attempt uint64) error {
+func CheckMoveAttempt(v *catalogv1.Volume, attempt uint64) error {
 	if v.GetMove().GetAttempt() != attempt {
 		return ErrMoveChanged
 	}
@@ -58,13 +59,13 @@ type Catalog interface {
 	// UpdateVolume applies change to the record with compare-and-swap, retrying on conflict, and
 	// returns the record as written. An error from change is returned unwrapped. Nothing is written
 	// before change has been called.
-	UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error)
+	UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error)
 }
 
 // View is a local cache of the volume records. It may be stale.
 type View interface {
 	// Volume returns a volume's record, or nil if it is unknown.
-	Volume(id string) *argonv1.Volume
+	Volume(id string) *catalogv1.Volume
 	// VolumeChanged returns a channel that is closed no later than the volume's next change.
 	VolumeChanged(id string) <-chan struct{}
 }
@@ -72,11 +73,11 @@ type View interface {
 // UpdateInEpoch is like Catalog.UpdateVolume, but returns ErrDeposed in any other epoch. It retries
 // other errors until ctx is done, so change may be applied more than once.
 func UpdateInEpoch(
-	ctx context.Context, c Catalog, id string, epoch uint64, change func(*argonv1.Volume) error,
-) (*argonv1.Volume, error) {
+	ctx context.Context, c Catalog, id string, epoch uint64, change func(*catalogv1.Volume) error,
+) (*catalogv1.Volume, error) {
 	pauses := backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
 	for failures := 1; ; failures++ {
-		v, err := c.UpdateVolume(ctx, id, func(v *argonv1.Volume) error {
+		v, err := c.UpdateVolume(ctx, id, func(v *catalogv1.Volume) error {
 			if err := Deposed(v, epoch); err != nil {
 				return err
 			}

@@ -137,7 +137,7 @@ type Attachment interface {
 	// Abandon ends the attachment immediately, as a crash would.
 	Abandon()
 	// Status returns the status shown to operators.
-	Status() *argonv1.VolumeStatus
+	Status() *argonv1.PrimaryStatus
 }
 
 // Promiser is implemented by attachments that can rule out a takeover without the catalog.

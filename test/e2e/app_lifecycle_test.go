@@ -65,8 +65,8 @@ func TestLiveness(t *testing.T) {
 	breakInstance := func(outcome string, reached func(*argonv1.MachineStatus) bool) {
 		c.Argon(s, "app", "exec", "web", "--", "/web", "add", "/tmp/broken")
 		c.Eventually(outcome, func() bool {
-			v, err := c.AppView(s, "web")
-			return err == nil && reached(v.GetInstances()[0].GetMachine().GetStatus())
+			v, err := c.View(s, "web")
+			return err == nil && reached(v.GetStatus().GetInstances()[0].GetStatus())
 		})
 	}
 	const reason = "health check failed: command ended with exit status 1"

@@ -51,17 +51,17 @@ func TestApp(t *testing.T) {
 		t.Errorf("failed update returned: %s", err)
 	}
 	all("two")
-	v, err := c.AppView(s, "web")
+	v, err := c.View(s, "web")
 	must(t, err)
-	if h := v.GetApp().GetHistory(); len(h) == 0 || !strings.Contains(h[len(h)-1].GetFailure(), "exit status 3") {
+	if h := v.GetStatus().GetHistory(); len(h) == 0 || !strings.Contains(h[len(h)-1].GetFailure(), "exit status 3") {
 		t.Errorf("history lacks the cause of the failed update: %v", h)
 	}
 
 	// After a server fails, all three instances run on the others.
 	must(t, c.S(3).Kill(t.Context()))
 	c.Eventually("all instances run again", func() bool {
-		v, err := c.AppView(s, "web")
-		return err == nil && v.GetHealthy() == 3 && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetServerName() == c.S(3).Name })
+		v, err := c.View(s, "web")
+		return err == nil && v.GetStatus().GetHealthy() == 3 && !slices.ContainsFunc(v.GetStatus().GetInstances(), func(m *argonv1.Machine) bool { return m.GetStatus().GetServerName() == c.S(3).Name })
 	})
 	c.Argon(s, "app", "scale", "web", "1")
 	c.Argon(s, "app", "rm", "web", "--force", "--yes")
@@ -77,10 +77,10 @@ func TestSingleton(t *testing.T) {
 	c := clusters.Get(t, harness.Namespaces)
 	s := c.S(1)
 	c.Argon(s, "app", "run", "db", harness.Program(t), "--singleton", "--publish", "8080:80", "--memory", "64MiB", "--volume", "dbdata:/data,size=1GiB")
-	v, err := c.AppView(s, "db")
+	v, err := c.View(s, "db")
 	must(t, err)
-	id := v.GetInstances()[0].GetMachine().GetMeta().GetId()
-	home := c.ByName(v.GetInstances()[0].GetServerName())
+	id := v.GetStatus().GetInstances()[0].GetMeta().GetId()
+	home := c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 	add := adder(c, "8080")
 	for _, fault := range []struct {
 		what     string
@@ -99,11 +99,11 @@ func TestSingleton(t *testing.T) {
 		other := c.Other(home.Name)
 		next := ""
 		c.Eventually("the instance runs on another server when "+fault.what, func() bool {
-			v, err := c.AppView(other, "db")
-			if err != nil || v.GetHealthy() != 1 {
+			v, err := c.View(other, "db")
+			if err != nil || v.GetStatus().GetHealthy() != 1 {
 				return false
 			}
-			next = v.GetInstances()[0].GetServerName()
+			next = v.GetStatus().GetInstances()[0].GetStatus().GetServerName()
 			return next != home.Name
 		})
 		add()

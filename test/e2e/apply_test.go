@@ -54,8 +54,8 @@ func TestApply(t *testing.T) {
 		t.Errorf("unexpected output after adding a label:\n%s", out)
 	}
 	c.Eventually("the app's instances have its label", func() bool {
-		v, err := c.AppView(s, "shop-web")
-		return err == nil && !slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool { return m.GetMachine().GetMeta().GetLabels()["team"] != "shop" })
+		v, err := c.View(s, "shop-web")
+		return err == nil && !slices.ContainsFunc(v.GetStatus().GetInstances(), func(m *argonv1.Machine) bool { return m.GetMeta().GetLabels()["team"] != "shop" })
 	})
 	one := write("one.yaml", strings.Replace(text, "instances: 2", "instances: 1", 1))
 	if out := c.Argon(s, "apply", "-f", one); out != "app shop-web: change spec.instances 2 → 1\n" {

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -172,7 +173,7 @@ func TestARM64Server(t *testing.T) {
 	c.Argon(s, "machine", "stop", "web")
 	t.Log(c.Argon(s, "volume", "scrub", "web", "--wait"))
 	v, err := c.Volume(s, "web")
-	if scrub := v.GetVolume().GetScrub(); err != nil || len(v.GetVolume().GetReplicas()) != 2 || scrub.GetRegions() == 0 || scrub.GetRepaired()+scrub.GetUnresolved() > 0 {
+	if scrub := v.GetStatus().GetScrub(); err != nil || len(v.GetStatus().GetReplicas()) != 2 || scrub.GetRegions() == 0 || scrub.GetRepaired()+scrub.GetUnresolved() > 0 {
 		t.Fatalf("want two equal replicas, got %v, %v", v, err)
 	}
 
@@ -180,15 +181,15 @@ func TestARM64Server(t *testing.T) {
 	c.Argon(s, "app", "run", "native", harness.Program(t), "--instances", "all", "--memory", "64MiB")
 	for app, want := range map[string][]string{"both": {"arm", "s1"}, "native": {"s1"}} {
 		c.Eventually(fmt.Sprintf("app %s is healthy on %v", app, want), func() bool {
-			view, _ := c.AppView(s, app)
+			view, _ := c.View(s, app)
 			var on []string
-			for _, i := range view.GetInstances() {
-				if record.Running(i.GetMachine()) && !i.GetMachine().GetStatus().GetUnhealthy() {
-					on = append(on, i.GetServerName())
+			for _, i := range view.GetStatus().GetInstances() {
+				if client.IsRunning(i) && !i.GetStatus().GetUnhealthy() {
+					on = append(on, i.GetStatus().GetServerName())
 				}
 			}
 			slices.Sort(on)
-			return slices.Equal(on, want) && len(view.GetInstances()) == len(want)
+			return slices.Equal(on, want) && len(view.GetStatus().GetInstances()) == len(want)
 		})
 	}
 }

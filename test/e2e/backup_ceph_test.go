@@ -49,7 +49,7 @@ func (c cephShare) checkVolumeBackup() {
 	}
 	c.Eventually("only the base of the next backup is kept", func() bool {
 		v, err := c.Volume(s, "db")
-		return err == nil && len(v.GetVolume().GetSnapshots()) == 1 && len(v.GetVolume().GetRbdImages()[0].GetSnapshotGenerations()) == 1
+		return err == nil && len(v.GetStatus().GetSnapshots()) == 1 && len(v.GetStatus().GetRbdImages()[0].GetSnapshotGenerations()) == 1
 	})
 
 	c.argon("backup restore volume/db --as big")

@@ -90,7 +90,7 @@ func TestBackupApp(t *testing.T) {
 		t.Errorf("want one image for both restores:\n%s", images)
 	}
 	other.Running(other.s, "home")
-	other.contains(shareView(other.Cluster, other.s, "home").GetAddresses(), fmt.Sprint(shareView(c.Cluster, c.s, "home").GetAddresses()))
+	other.contains(shareView(other.Cluster, other.s, "home").GetStatus().GetAddresses(), fmt.Sprint(shareView(c.Cluster, c.s, "home").GetStatus().GetAddresses()))
 }
 
 // TestRecoverRelatedApps recovers jobs that use a service's volume, and a member of its messaging group.

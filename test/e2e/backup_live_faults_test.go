@@ -62,7 +62,7 @@ func TestLiveRestoreKeepsWrites(t *testing.T) {
 	must(t, os.Rename(filepath.Join(scratch, "chunk"), chunk))
 	c.Eventually("the restore finishes", func() bool {
 		v, err := c.Volume(home, machine)
-		return err == nil && v.GetVolume().GetRestore() == nil
+		return err == nil && v.GetStatus().GetRestore() == nil
 	})
 	awaitCount(c, w, 5)
 	w.Stop()

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -79,10 +80,10 @@ func (c *backupCluster) expectVolume(name string, want []byte) {
 func (c *backupCluster) expectNoLeftovers() {
 	c.t.Helper()
 	c.Eventually("the jobs have left nothing behind", func() bool {
-		res, err := c.API(c.s).Volumes.ListVolumes(c.t.Context(), &argonv1.ListVolumesRequest{All: true})
-		return err == nil && !slices.ContainsFunc(res.GetVolumes(), func(view *argonv1.VolumeView) bool {
-			v := view.GetVolume()
-			return len(v.GetSnapshots()) > 0 || v.GetBackupJobId()+v.GetCheckpointId() != ""
+		res, err := client.Find[*argonv1.Volume](c.t.Context(), c.API(c.s), &argonv1.ListResourcesRequest{})
+		return err == nil && !slices.ContainsFunc(res, func(view *argonv1.Volume) bool {
+			v := view
+			return len(v.GetStatus().GetSnapshots()) > 0 || v.GetStatus().GetBackupJobId()+v.GetStatus().GetCheckpointId() != ""
 		})
 	})
 }
@@ -253,7 +254,7 @@ func TestBackupMachine(t *testing.T) {
 	nics := func(name string) string {
 		view, err := c.Machine(c.s, name)
 		must(t, err)
-		return fmt.Sprint(view.GetMachine().GetSpec().GetNetworks())
+		return fmt.Sprint(view.GetSpec().GetNetworks())
 	}
 	before, addresses := guestReport(c.Cluster, c.s), nics(machine)
 	c.job("create --memory machine/" + machine)

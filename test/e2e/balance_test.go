@@ -11,7 +11,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -86,9 +85,10 @@ func startCounts(c *harness.Cluster) map[string]uint32 {
 	times := map[string]uint32{}
 	c.Eventually("all machines run", func() bool {
 		clear(times)
-		for m, err := range client.All(c.T.Context(), c.API(c.S(1)).Machines.ListMachines, &argonv1.ListMachinesRequest{}, (*argonv1.ListMachinesResponse).GetMachines) {
-			if err == nil && record.Running(m.GetMachine()) {
-				times[m.GetMachine().GetMeta().GetName()] = m.GetMachine().GetStatus().GetStarts()
+		all, _ := client.List[*argonv1.Machine](c.T.Context(), c.API(c.S(1)), "", nil)
+		for _, m := range all {
+			if client.IsRunning(m) {
+				times[m.GetMeta().GetName()] = m.GetStatus().GetStarts()
 			}
 		}
 		return len(times) == 5

@@ -29,9 +29,9 @@ func TestBus(t *testing.T) {
 	c.Argon(s, "app", "run", "shop", harness.Program(t), "--instances", "all", "--allow-messaging", "billing")
 	c.Argon(s, "app", "run", "billing", "--image", "shop", "--instances", "all", "--messaging-group", "shop")
 	c.Argon(s, "app", "run", "stranger", "--image", "shop", "--instances", "all")
-	v, err := c.AppView(s, bus.DefaultName)
+	v, err := c.View(s, bus.DefaultName)
 	must(t, err)
-	home := c.ByName(v.GetInstances()[0].GetServerName())
+	home := c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 	other := c.Other(home.Name)
 	shop, billing, stranger := jetStreamOf(t, c, other, "shop"), jetStreamOf(t, c, other, "billing"), jetStreamOf(t, c, other, "stranger")
 
@@ -71,9 +71,9 @@ func TestBus(t *testing.T) {
 	publish(1)
 	t.Logf("publishing was unavailable for %v", time.Since(began).Round(time.Millisecond))
 	publish(200)
-	v, err = c.AppView(other, bus.DefaultName)
+	v, err = c.View(other, bus.DefaultName)
 	must(t, err)
-	must(t, c.ByName(v.GetInstances()[0].GetServerName()).Kill(t.Context(), devcluster.Daemon))
+	must(t, c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName()).Kill(t.Context(), devcluster.Daemon))
 	publish(50)
 	c.Eventually("all acknowledged orders are received", func() bool {
 		mu.Lock()
@@ -91,13 +91,13 @@ func TestBus(t *testing.T) {
 // s. It returns once the bus responds.
 func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
 	t.Helper()
-	v, err := c.AppView(c.S(1), app)
+	v, err := c.View(c.S(1), app)
 	must(t, err)
-	for _, m := range v.GetInstances() {
-		if m.GetServerName() != s.Name {
+	for _, m := range v.GetStatus().GetInstances() {
+		if m.GetStatus().GetServerName() != s.Name {
 			continue
 		}
-		socket := harness.InstanceSocket(s, m.GetMachine().GetMeta().GetId(), bus.SocketName)
+		socket := harness.InstanceSocket(s, m.GetMeta().GetId(), bus.SocketName)
 		conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
 		must(t, err)
 		t.Cleanup(conn.Close)

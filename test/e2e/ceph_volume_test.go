@@ -9,7 +9,6 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
-	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -36,9 +35,9 @@ func awaitStore(c *harness.Cluster, s *devcluster.Server, name, store string) {
 	c.T.Helper()
 	c.Eventually("volume "+name+" is only in store "+store, func() bool {
 		view, err := c.Volume(s, name)
-		v := view.GetVolume()
-		return err == nil && driver.StoreName(v) == store && v.GetMove() == nil &&
-			len(v.GetReplicas())+len(v.GetRbdImages()) == max(1, int(v.GetDesiredReplicas()))
+		v := view
+		return err == nil && v.GetStatus().GetStore() == store && v.GetStatus().GetMove() == nil &&
+			len(v.GetStatus().GetReplicas())+len(v.GetStatus().GetRbdImages()) == max(1, int(v.GetSpec().GetReplicas()))
 	})
 }
 
@@ -130,7 +129,7 @@ func cephMove(t *testing.T, c *harness.Cluster) {
 			pattern++
 			fioVerify(t, uri, pattern)
 			v, err := c.Volume(s, "moving")
-			return err == nil && v.GetVolume().GetMove() == nil
+			return err == nil && v.GetStatus().GetMove() == nil
 		})
 		awaitStore(c, s, "moving", store)
 		fioVerify(t, uri, pattern, "--verify_only")
@@ -158,7 +157,7 @@ func cephMoveInterrupted(t *testing.T, c *harness.Cluster) {
 		c.Argon(other, "volume", "move", "moving", "--store", store, "--no-wait")
 		c.Eventually("the copy starts", func() bool {
 			v, _ := c.Volume(other, "moving")
-			return v.GetVolume().GetMove().GetAttempt() != 0
+			return v.GetStatus().GetMove().GetAttempt() != 0
 		})
 		must(t, primary.Kill(t.Context()))
 		end()

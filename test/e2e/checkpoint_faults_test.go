@@ -71,7 +71,7 @@ var (
 	}
 	memorySaveInProgress = func(r machineRecords) bool {
 		id := r.newest().GetSnapshots()[r.disk.GetMeta().GetId()]
-		for _, s := range r.disk.GetSnapshots() {
+		for _, s := range r.disk.GetStatus().GetSnapshots() {
 			if id != 0 && s.GetId() == id && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_READY {
 				return r.newest().GetState() == cpTaking
 			}
@@ -79,10 +79,10 @@ var (
 		return false
 	}
 	isPlaced = func(r machineRecords) bool {
-		return r.machine.GetRun().GetResume() != nil && r.machine.GetAssignment().GetServerId() != ""
+		return r.machine.GetStatus().GetResume() != nil && r.machine.GetStatus().GetAssignedServerId() != ""
 	}
 	memoryRestoreInProgress = func(r machineRecords) bool {
-		return isPlaced(r) && r.machine.GetRun().GetResume().GetVerified() && r.machine.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STARTING
+		return isPlaced(r) && r.machine.GetStatus().GetResume().GetVerified() && r.machine.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STARTING
 	}
 )
 
@@ -188,7 +188,7 @@ func (o *checkpointFixture) readRecords(s *devcluster.Server) (r machineRecords,
 	ctx, cancel := context.WithTimeout(o.T.Context(), 10*time.Second)
 	defer cancel()
 	res, err := o.API(s).Checkpoints.ListCheckpoints(ctx, &argonv1.ListCheckpointsRequest{})
-	return machineRecords{machine: m.GetMachine(), checkpoints: res.GetCheckpoints(), disk: v.GetVolume()}, err == nil
+	return machineRecords{machine: m, checkpoints: res.GetCheckpoints(), disk: v}, err == nil
 }
 
 // enterState puts the machine into the state that it must be in before a fault is injected.
@@ -210,8 +210,8 @@ func (o *checkpointFixture) injectAt(f fault, step func(machineRecords) bool, do
 	o.T.Helper()
 	leader := leaderOf(o.Cluster, o.S(1))
 	home := leader
-	if r, ok := o.readRecords(leader); ok && r.machine.GetAssignment().GetServerId() != "" {
-		home = o.ByID(leader, r.machine.GetAssignment().GetServerId())
+	if r, ok := o.readRecords(leader); ok && r.machine.GetStatus().GetAssignedServerId() != "" {
+		home = o.ByID(leader, r.machine.GetStatus().GetAssignedServerId())
 	}
 	// Send the request to a server that survives the fault, wherever the machine is placed.
 	via := o.Other(home.Name, leader.Name)
@@ -231,7 +231,7 @@ func (o *checkpointFixture) injectAt(f fault, step func(machineRecords) bool, do
 	}
 	r, _ := o.readRecords(via)
 	at := to
-	if id := r.machine.GetAssignment().GetServerId(); id != "" {
+	if id := r.machine.GetStatus().GetAssignedServerId(); id != "" {
 		at = o.ByID(via, id)
 	}
 	heal := f.inject(o, at, leader)
@@ -292,13 +292,13 @@ func (o *checkpointFixture) settle() {
 			ok = ok && v.GetCheckpoint().GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED && v.GetCheckpoint().GetState() != cpTaking
 		}
 		state = m.GetStatus().GetState()
-		switch m.GetRun().GetDesired() {
+		switch m.GetStatus().GetDesired() {
 		case argonv1.DesiredState_DESIRED_STATE_RUNNING:
-			return ok && state == isRunning && m.GetStatus().GetEpoch() == m.GetAssignment().GetEpoch() && m.GetRun().GetResume() == nil
+			return ok && state == isRunning && m.GetStatus().GetEpoch() == m.GetStatus().GetAssignedEpoch() && m.GetStatus().GetResume() == nil
 		case argonv1.DesiredState_DESIRED_STATE_SUSPENDED:
-			return ok && state == isSuspended && m.GetAssignment().GetServerId() == "" && m.GetRun().GetResume() != nil
+			return ok && state == isSuspended && m.GetStatus().GetAssignedServerId() == "" && m.GetStatus().GetResume() != nil
 		}
-		return ok && state == isStopped && m.GetAssignment().GetServerId() == ""
+		return ok && state == isStopped && m.GetStatus().GetAssignedServerId() == ""
 	})
 	if state == isRunning {
 		awaitSingleGuest(o.Cluster)

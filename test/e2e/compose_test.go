@@ -81,9 +81,9 @@ func TestCompose(t *testing.T) {
 	page("welcome swordfish " + id)
 
 	c.Healthy(s, "shop-db-data")
-	db, err := c.AppView(s, "shop-db")
+	db, err := c.View(s, "shop-db")
 	must(t, err)
-	victim := c.ByName(db.GetInstances()[0].GetServerName())
+	victim := c.ByName(db.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 	s = c.Other(victim.Name)
 	must(t, victim.Kill(t.Context()))
 	page("welcome swordfish " + id)

@@ -26,12 +26,12 @@ func TestServicesOnConfinedServer(t *testing.T) {
 	c.Argon(voter, "app", "run", "web", harness.Program(t), "--instances", "all")
 	c.Argon(voter, "app", "run", "stranger", "--image", "web", "--instances", "all")
 
-	v, err := c.AppView(voter, "web")
+	v, err := c.View(voter, "web")
 	must(t, err)
 	dirs := map[string]string{}
-	for _, m := range v.GetInstances() {
-		on := m.GetServerName()
-		dirs[on] = filepath.Dir(harness.InstanceSocket(c.ByName(on), m.GetMachine().GetMeta().GetId(), bus.SocketName))
+	for _, m := range v.GetStatus().GetInstances() {
+		on := m.GetStatus().GetServerName()
+		dirs[on] = filepath.Dir(harness.InstanceSocket(c.ByName(on), m.GetMeta().GetId(), bus.SocketName))
 	}
 	for _, number := range []string{"1", "2"} {
 		c.Argon(voter, "app", "exec", "web", "--instance", number, "--", "/web", "ask", "PUT", "/kv/"+number, "x")

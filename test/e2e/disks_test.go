@@ -144,7 +144,7 @@ func fillUp(t *testing.T, dir string) string {
 func replicaDisks(c *harness.Cluster, s *devcluster.Server, volume string) string {
 	v, _ := c.Volume(s, volume)
 	var places []string
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		if !record.InSync(r) {
 			return ""
 		}

@@ -73,15 +73,15 @@ func evacuates(t *testing.T, c *harness.Cluster, home *devcluster.Server, w *har
 	c.Argon(home, "server", "drain", far.Name, "--evacuate", "--yes", "--timeout", "3m")
 	v, err := c.Volume(home, machine)
 	must(t, err)
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC || c.ByID(home, r.GetServerId()) == far {
 			t.Errorf("after evacuating %s: %v", far.Name, r)
 		}
 	}
-	if len(v.GetVolume().GetReplicas()) != 2 || v.GetVolume().GetAttachment() == nil {
+	if len(v.GetStatus().GetReplicas()) != 2 || v.GetStatus().GetAttachment() == nil {
 		t.Errorf("after evacuating %s: %v", far.Name, v)
 	}
-	if files, err := filepath.Glob(filepath.Join(far.Dir, "volumes", v.GetVolume().GetMeta().GetId(), "*")); err != nil || len(files) > 0 {
+	if files, err := filepath.Glob(filepath.Join(far.Dir, "volumes", v.GetMeta().GetId(), "*")); err != nil || len(files) > 0 {
 		t.Errorf("%s still has files %v (error %v)", far.Name, files, err)
 	}
 	awaitCount(c, w, 5)

@@ -96,7 +96,7 @@ func checkReplicasIdentical(c *harness.Cluster, s *devcluster.Server, volume str
 		c.T.Fatal(err)
 	}
 	var first [sha256.Size]byte
-	for i, r := range v.GetVolume().GetReplicas() {
+	for i, r := range v.GetStatus().GetReplicas() {
 		on := c.ByID(s, r.GetServerId())
 		u := connectVolume(c, on, volume)
 		if err := l.Verify(u.Client, func() {}); err != nil {
@@ -146,7 +146,7 @@ func withReplica(c *harness.Cluster, s *devcluster.Server, volume string, not ..
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		on := c.ByID(s, r.GetServerId())
 		other := true
 		for _, n := range not {
@@ -346,7 +346,7 @@ func checkCloneMatches(c *harness.Cluster, s *devcluster.Server, clone string, p
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		on := c.ByID(s, r.GetServerId())
 		u := connectVolume(c, on, clone)
 		data := make([]byte, p.Size())
@@ -453,7 +453,7 @@ func TestDamagedSnapshot(t *testing.T) {
 
 	v, err := c.Volume(far, "data")
 	must(t, err)
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		on := c.ByID(far, r.GetServerId())
 		c.Argon(on, "volume", "export", "data/a", file, "--force")
 		got, err := os.ReadFile(file)
@@ -477,8 +477,8 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	v, err := c.Volume(s, "fresh")
 	must(t, err)
 	var files []string
-	for _, r := range v.GetVolume().GetReplicas() {
-		files = append(files, filepath.Join(c.ByID(s, r.GetServerId()).Dir, "volumes", v.GetVolume().GetMeta().GetId(), fmt.Sprint(r.GetId()), "layer-00000000.data"))
+	for _, r := range v.GetStatus().GetReplicas() {
+		files = append(files, filepath.Join(c.ByID(s, r.GetServerId()).Dir, "volumes", v.GetMeta().GetId(), fmt.Sprint(r.GetId()), "layer-00000000.data"))
 	}
 	corruptFile(t, files[1], 3<<20, 4096)
 	sums := func() (list [2][sha256.Size]byte) {

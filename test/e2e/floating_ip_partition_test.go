@@ -50,10 +50,10 @@ func TestFloatingIPMovedDuringPartition(t *testing.T) {
 	oldHost := awaitAnswer(first)
 	t.Logf("an ordinary move took %v", time.Since(began).Round(time.Millisecond))
 	c.Eventually("the instance is exempt from fencing", func() bool {
-		v, _ := c.AppView(s, "web")
-		for _, i := range v.GetInstances() {
-			if i.GetServerName() == old.Name {
-				return i.GetMachine().GetAssignment().GetUnfenced()
+		v, _ := c.View(s, "web")
+		for _, i := range v.GetStatus().GetInstances() {
+			if i.GetStatus().GetServerName() == old.Name {
+				return i.GetStatus().GetUnfenced()
 			}
 		}
 		return false

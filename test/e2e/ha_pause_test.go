@@ -14,10 +14,10 @@ func TestHAPause(t *testing.T) {
 	t.Parallel()
 	c := clusters.Get(t, harness.Namespaces)
 	c.Argon(c.S(1), "app", "run", "db", harness.Program(t), "--singleton", "--memory", "64MiB")
-	v, err := c.AppView(c.S(1), "db")
+	v, err := c.View(c.S(1), "db")
 	must(t, err)
-	id := v.GetInstances()[0].GetMachine().GetMeta().GetId()
-	home := c.ByName(v.GetInstances()[0].GetServerName())
+	id := v.GetStatus().GetInstances()[0].GetMeta().GetId()
+	home := c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 	other := c.Other(home.Name)
 	contains := func(out, want string) {
 		t.Helper()
@@ -30,8 +30,8 @@ func TestHAPause(t *testing.T) {
 	contains(c.Argon(other, "status"), "argon cluster ha resume")
 	must(t, home.Cut(t.Context()))
 	c.Eventually("the instance waits for its server", func() bool {
-		v, err := c.AppView(other, "db")
-		return err == nil && strings.Contains(v.GetInstances()[0].GetMachine().GetStatus().GetReason(), "may still be running")
+		v, err := c.View(other, "db")
+		return err == nil && strings.Contains(v.GetStatus().GetInstances()[0].GetStatus().GetReason(), "may still be running")
 	})
 	lost := onlyRun(c, id).End
 	c.Eventually("the instance keeps running", func() bool { return onlyRun(c, id).End.After(lost) })
@@ -43,8 +43,8 @@ func TestHAPause(t *testing.T) {
 	must(t, home.Kill(t.Context()))
 	contains(c.Argon(other, "server", "confirm-off", home.Name, "--yes"), "released workload db")
 	c.Eventually("the instance fails over", func() bool {
-		v, err := c.AppView(other, "db")
-		return err == nil && v.GetHealthy() == 1
+		v, err := c.View(other, "db")
+		return err == nil && v.GetStatus().GetHealthy() == 1
 	})
 	must(t, home.Heal(t.Context()))
 	must(t, home.Start(t.Context()))
@@ -82,8 +82,8 @@ func TestHAPauseFaults(t *testing.T) {
 	other = c.Other(home.Name)
 	must(t, home.Kill(t.Context()))
 	c.Eventually("the instance waits for its server", func() bool {
-		v, err := c.AppView(other, "db")
-		return err == nil && strings.Contains(v.GetInstances()[0].GetMachine().GetStatus().GetReason(), "may still be running")
+		v, err := c.View(other, "db")
+		return err == nil && strings.Contains(v.GetStatus().GetInstances()[0].GetStatus().GetReason(), "may still be running")
 	})
 	must(t, home.Start(t.Context()))
 	awaitCount(c, w, 10)

@@ -41,7 +41,7 @@ func TestHardwareChanges(t *testing.T) {
 		t.Helper()
 		c.Eventually("no hardware change is pending", func() bool {
 			m, err := c.Machine(s, machine)
-			return err == nil && len(m.GetPendingHotplug())+len(m.GetPendingRestart()) == 0
+			return err == nil && len(m.GetStatus().GetPendingHotplug())+len(m.GetStatus().GetPendingRestart()) == 0
 		})
 	}
 	const memory = "$(awk '/MemTotal/ {print int($2/1024)}' /proc/meminfo)"

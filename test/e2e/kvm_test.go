@@ -55,7 +55,7 @@ func (k *kvmCluster) home() (home, other *harness.EmulatedHost) {
 	k.T.Helper()
 	home, other = k.nestedCluster.home()
 	v, err := k.Machine(k.S(1), "web")
-	if status := v.GetMachine().GetStatus(); status.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM {
+	if status := v.GetStatus(); status.GetAcceleration() != argonv1.Acceleration_ACCELERATION_KVM {
 		k.T.Fatalf("the machine does not use KVM: %v, %v", status, err)
 	}
 	return home, other

@@ -58,7 +58,7 @@ func TestMachineLifecycle(t *testing.T) {
 	})
 	v, err := c.Volume(other, machine)
 	must(t, err)
-	if !v.GetVolume().GetClean() {
+	if !v.GetStatus().GetClean() {
 		t.Error("volume is not marked clean")
 	}
 	c.Argon(other, "machine", "start", machine)
@@ -70,7 +70,7 @@ func TestMachineLifecycle(t *testing.T) {
 	con.Send("poweroff -f\n")
 	c.Eventually("the machine is stopped", func() bool {
 		m, err := c.Machine(other, machine)
-		return err == nil && m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
+		return err == nil && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 	})
 	c.Argon(other, "machine", "rm", machine)
 	c.Eventually("the machine and its volume are removed", func() bool {
@@ -94,7 +94,7 @@ func TestLostReplicaIsRebuilt(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		for _, r := range v.GetVolume().GetReplicas() {
+		for _, r := range v.GetStatus().GetReplicas() {
 			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC && c.ByID(home, r.GetServerId()) == third {
 				return true
 			}

@@ -37,10 +37,10 @@ var migrationSteps = []struct {
 }{
 	{"the target is preparing", func(*argonv1.Machine, *argonv1.Volume) bool { return true }},
 	{"state is being copied", func(m *argonv1.Machine, _ *argonv1.Volume) bool {
-		return m.GetAssignment().GetMigration().GetPhase() == argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
+		return m.GetStatus().GetMigration().GetPhase() == argonv1.MigrationPhase_MIGRATION_PHASE_COPYING
 	}},
-	{"the disk is detached", func(_ *argonv1.Machine, v *argonv1.Volume) bool { return v.GetAttachment() == nil }},
-	{"the migration has completed", func(m *argonv1.Machine, _ *argonv1.Volume) bool { return m.GetAssignment().GetMigration() == nil }},
+	{"the disk is detached", func(_ *argonv1.Machine, v *argonv1.Volume) bool { return v.GetStatus().GetAttachment() == nil }},
+	{"the migration has completed", func(m *argonv1.Machine, _ *argonv1.Volume) bool { return m.GetStatus().GetMigration() == nil }},
 }
 
 // migrationFaults lists the faults to inject into the participants of a migration.
@@ -153,7 +153,7 @@ func startMigration(t *testing.T, c *harness.Cluster) *testMigration {
 	})
 
 	must(t, err)
-	j.id = res.GetMachine().GetMachine().GetAssignment().GetMigration().GetId()
+	j.id = res.GetMachine().GetStatus().GetMigration().GetId()
 	return j
 }
 
@@ -162,12 +162,12 @@ func (j *testMigration) await(at func(*argonv1.Machine, *argonv1.Volume) bool) {
 	j.c.T.Helper()
 	deadline := time.Now().Add(harness.Timeout)
 	for time.Now().Before(deadline) {
-		m, err := j.api.Machines.GetMachine(j.c.T.Context(), &argonv1.GetMachineRequest{Name: machine})
+		m, err := client.Get[*argonv1.Machine](j.c.T.Context(), j.api, machine)
 		must(j.c.T, err)
-		v, err := j.api.Volumes.GetVolume(j.c.T.Context(), &argonv1.GetVolumeRequest{Name: machine})
+		v, err := client.Get[*argonv1.Volume](j.c.T.Context(), j.api, machine)
 		must(j.c.T, err)
-		record := m.GetMachine().GetMachine()
-		if record.GetAssignment().GetMigration().GetId() != j.id || at(record, v.GetVolume().GetVolume()) {
+		record := m
+		if record.GetStatus().GetMigration().GetId() != j.id || at(record, v) {
 			return
 		}
 	}
@@ -186,8 +186,8 @@ func (j *testMigration) awaitEnd(w *harness.Watcher) (r *argonv1.MigrationReport
 	}
 	j.c.Eventually("the migration has ended", func() bool {
 		v, err := j.c.Machine(alive, machine)
-		r = v.GetMachine().GetAssignment().GetLastMigration()
-		return err == nil && v.GetMachine().GetAssignment().GetMigration() == nil && r.GetId() == j.id
+		r = v.GetStatus().GetLastMigration()
+		return err == nil && v.GetStatus().GetMigration() == nil && r.GetId() == j.id
 	})
 	j.c.Running(alive, machine)
 	awaitSingleGuest(j.c)
@@ -237,7 +237,7 @@ func refuseMigrations(t *testing.T, c *harness.Cluster) {
 	}
 	c.Eventually("no migration is in progress", func() bool {
 		m, err := c.Machine(other, machine)
-		return err == nil && m.GetMachine().GetAssignment().GetMigration() == nil
+		return err == nil && m.GetStatus().GetMigration() == nil
 	})
 	awaitSingleGuest(c)
 }

@@ -101,14 +101,14 @@ type appInstance struct {
 // awaitInstances waits until an app has n healthy instances, and returns them.
 func (c *outageCluster) awaitInstances(app string, n int) (instances []appInstance) {
 	c.T.Helper()
-	var v *argonv1.AppView
+	var v *argonv1.App
 	c.Eventually(fmt.Sprintf("app %s has %d healthy instances", app, n), func() bool {
-		v, _ = c.AppView(c.S(1), app)
-		return int(v.GetHealthy()) == n && len(v.GetInstances()) == n
+		v, _ = c.View(c.S(1), app)
+		return int(v.GetStatus().GetHealthy()) == n && len(v.GetStatus().GetInstances()) == n
 	})
-	for _, i := range v.GetInstances() {
-		meta := i.GetMachine().GetMeta()
-		instances = append(instances, appInstance{name: meta.GetName(), id: meta.GetId(), server: c.ByName(i.GetServerName())})
+	for _, i := range v.GetStatus().GetInstances() {
+		meta := i.GetMeta()
+		instances = append(instances, appInstance{name: meta.GetName(), id: meta.GetId(), server: c.ByName(i.GetStatus().GetServerName())})
 	}
 	return instances
 }

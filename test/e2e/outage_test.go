@@ -274,7 +274,7 @@ func isRemovedWhileFrozen(r *outageRound, inject outageFault) {
 	r.revertAndAwaitKill(revert)
 	r.Eventually("the removed workloads are gone", func() bool {
 		_, errMachine := r.Volume(r.S(1), spare)
-		_, errApp := r.AppView(r.S(1), singletonApp)
+		_, errApp := r.View(r.S(1), singletonApp)
 		return errMachine != nil && errApp != nil && len(r.QEMUs(spare)) == 0
 	})
 	r.startSingleton()

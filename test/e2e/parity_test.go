@@ -141,9 +141,9 @@ func (p parityCase) runInArgon(c *harness.Cluster, archive string) parityResult 
 	c.Argon(s, slices.Concat(run, []string{"--job", "--no-wait", "--"}, strings.Fields(p.args))...)
 	var task *argonv1.TaskResult
 	c.Eventually("the task has ended", func() bool {
-		v, _ := c.AppView(s, p.name)
-		for _, i := range v.GetInstances() {
-			task = i.GetMachine().GetInstanceOf().GetResult()
+		v, _ := c.View(s, p.name)
+		for _, i := range v.GetStatus().GetInstances() {
+			task = i.GetStatus().GetInstanceOf().GetResult()
 		}
 		return task != nil
 	})

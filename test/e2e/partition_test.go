@@ -100,7 +100,7 @@ func replicaLinkCut(t *testing.T, c *harness.Cluster, home *devcluster.Server) {
 	must(t, far.Mute(t.Context(), home))
 	c.Eventually("the unreachable replica leaves the in-sync set", func() bool {
 		v, err := c.Volume(home, machine)
-		return err == nil && v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
+		return err == nil && v.GetStatus().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	})
 	awaitCount(c, w, 10)
 	must(t, home.Unmute(t.Context(), far))
@@ -128,7 +128,7 @@ func replicaElsewhere(t *testing.T, c *harness.Cluster, home *devcluster.Server)
 	t.Helper()
 	v, err := c.Volume(home, machine)
 	must(t, err)
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		if s := c.ByID(home, r.GetServerId()); s != home {
 			return s
 		}

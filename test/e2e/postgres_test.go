@@ -39,9 +39,9 @@ func TestPostgres(t *testing.T) {
 	stop := db.write()
 	defer stop()
 	for range *databaseKills {
-		v, err := c.AppView(s, "db")
+		v, err := c.View(s, "db")
 		must(t, err)
-		home := c.ByName(v.GetInstances()[0].GetServerName())
+		home := c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 		before := db.confirmed.Load()
 		c.Eventually("transactions are committed", func() bool { return db.confirmed.Load() > before+100 })
 		must(t, home.Kill(t.Context()))

@@ -52,8 +52,8 @@ func TestReplicatingApp(t *testing.T) {
 	write()
 	must(t, c.S(3).Start(t.Context()))
 	c.Eventually("all instances are healthy again", func() bool {
-		v, err := c.AppView(s, "kv")
-		return err == nil && v.GetHealthy() == 3
+		v, err := c.View(s, "kv")
+		return err == nil && v.GetStatus().GetHealthy() == 3
 	})
 	write()
 	all, err := client.Get(t.Context(), "key/", clientv3.WithPrefix(), clientv3.WithCountOnly())

@@ -58,8 +58,8 @@ func TestNonVotingServer(t *testing.T) {
 	c.Argon(s, "secret", "rotate-key")
 	c.Argon(s, "app", "run", "web", harness.Program(t), "--env-secret", "WORD=word", "--instances", "all", "--publish", "8081:80", "--memory", "64MiB", "--health", "http:80/", "--", "one")
 	c.Eventually("an instance runs on each server", func() bool {
-		v, err := c.AppView(s, "web")
-		return err == nil && v.GetHealthy() == 4
+		v, err := c.View(s, "web")
+		return err == nil && v.GetStatus().GetHealthy() == 4
 	})
 	c.Argon(s, "app", "exec", "web", "--instance", "4", "--", "/web", "ask", "PUT", "/kv/color", "red")
 	if keys, _ := os.ReadDir(secret.Dir(worker.Dir)); len(keys) > 0 {

@@ -4,7 +4,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -62,7 +64,8 @@ func TestCephShareOnDebian(t *testing.T) {
 
 // kernelClient returns the host name of the CephFS sessions of the app "kernel".
 func (c cephShare) kernelClient() string {
-	res, err := c.API(c.S(1)).Apps.GetApp(c.T.Context(), &argonv1.GetAppRequest{Name: "kernel"})
+	res, err := client.Get[*argonv1.App](c.T.Context(), c.API(c.S(1)), "kernel")
 	must(c.T, err)
-	return sharerecord.CephHostname(res.GetApp().GetInstances()[0].GetMachine())
+	m := res.GetStatus().GetInstances()[0]
+	return sharerecord.CephHostname(&catalogv1.Machine{Meta: m.GetMeta(), Assignment: &catalogv1.Assignment{Epoch: m.GetStatus().GetAssignedEpoch()}})
 }

@@ -216,7 +216,9 @@ func (c cephShare) checkQuota() {
 	c.eventuallyIn("web", write+" 2>&1 | grep -i 'quota exceeded'")
 	c.argon("share resize home 640MiB")
 	c.eventuallyIn("web", write)
-	c.Eventually("the usage shows the new size", func() bool { return shareView(c.Cluster, c.S(1), "home").GetUsage().GetTotalBytes() == 640<<20 })
+	c.Eventually("the usage shows the new size", func() bool {
+		return shareView(c.Cluster, c.S(1), "home").GetStatus().GetUsage().GetTotalBytes() == 640<<20
+	})
 }
 
 // checkPending uses and removes shares whose subvolumes do not exist yet.

@@ -51,21 +51,21 @@ func (k *shareClient) eventually(command string) {
 }
 
 // mount mounts a share at /mnt/NAME. It retries, because a new grant takes effect asynchronously.
-func (k *shareClient) mount(v *argonv1.ShareView) {
+func (k *shareClient) mount(v *argonv1.Share) {
 	k.c.T.Helper()
 	k.eventually(mountCommand(v, "/mnt/"+v.GetMeta().GetName()))
 }
 
 // mountNewest mounts a share with the newest version that the file server accepts, as mount.nfs does by default.
-func (k *shareClient) mountNewest(v *argonv1.ShareView, path string) {
+func (k *shareClient) mountNewest(v *argonv1.Share, path string) {
 	k.c.T.Helper()
 	if !k.succeeds(mountCommand(v, path, "vers=4.2")) {
 		k.must(mountCommand(v, path))
 	}
 }
 
-func mountCommand(v *argonv1.ShareView, path string, extra ...string) string {
-	m := share.Mount{Address: netip.MustParseAddr(v.GetAddresses()[0])}
+func mountCommand(v *argonv1.Share, path string, extra ...string) string {
+	m := share.Mount{Address: netip.MustParseAddr(v.GetStatus().GetAddresses()[0])}
 	options := strings.Join(append([]string{m.Options()}, extra...), ",")
 	return fmt.Sprintf("mkdir -p %s && mount -t %s -o %s %s %[1]s", path, share.FileSystemType, options, m.Source())
 }

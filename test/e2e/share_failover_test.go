@@ -112,7 +112,7 @@ func (f *shareFailover) add(workload string, r *ledgerRun) {
 
 // arrange returns the share's server, after it has moved only the named guests there.
 func (f *shareFailover) arrange(together ...string) *devcluster.Server {
-	home := f.c.ByName(shareView(f.c, f.s, "home").GetFileServer().GetServerName())
+	home := f.c.ByName(shareView(f.c, f.s, "home").GetStatus().GetFileServer().GetStatus().GetServerName())
 	for _, name := range []string{"a", "b"} {
 		on := f.c.Other(f.s.Name, home.Name)
 		if slices.Contains(together, name) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -20,7 +21,7 @@ func TestShare(t *testing.T) {
 	c.Argon(s, "machine", "create", "dev", "--image", "nfs", "--memory", "160MiB")
 	dev := newShareClient(c, s, "dev")
 	home := shareView(c, s, "home")
-	if dev.succeeds("nc -w 5 " + home.GetAddresses()[0] + " 2049 </dev/null") {
+	if dev.succeeds("nc -w 5 " + home.GetStatus().GetAddresses()[0] + " 2049 </dev/null") {
 		t.Error("a machine without a grant connected to the share")
 	}
 
@@ -29,7 +30,7 @@ func TestShare(t *testing.T) {
 	// The file system ID must be the UUID. A device number, such as 701:0, changes in a failover.
 	dev.must("grep -E ' [0-9a-f]{9,}:[0-9a-f]{9,} ' /proc/fs/nfsfs/volumes")
 	dev.must("echo first >/mnt/home/file && chown 70000:1000 /mnt/home/file && sync")
-	if dev.succeeds("nc -w 5 " + home.GetAddresses()[0] + " 2049 </dev/null") {
+	if dev.succeeds("nc -w 5 " + home.GetStatus().GetAddresses()[0] + " 2049 </dev/null") {
 		t.Error("the share accepted a connection from an unprivileged port")
 	}
 	c.Argon(s, "share", "snapshot", "home", "monday")
@@ -39,7 +40,7 @@ func TestShare(t *testing.T) {
 	dev.eventually("rm -f /mnt/home/squashed; touch /mnt/home/squashed && test $(stat -c %u /mnt/home/squashed) = 65534")
 	c.Argon(s, "share", "resize", "home", "640MiB")
 	dev.eventually("test $(df -m /mnt/home | awk 'END {print $(NF-4)}') -gt 500")
-	c.Eventually("the usage shows the new size", func() bool { return shareView(c, s, "home").GetUsage().GetTotalBytes() > 500<<20 })
+	c.Eventually("the usage shows the new size", func() bool { return shareView(c, s, "home").GetStatus().GetUsage().GetTotalBytes() > 500<<20 })
 	if now := shareView(c, s, "home"); epochOf(now) != epochOf(home) {
 		t.Errorf("changing the share restarted its file server: epoch %d, was %d", epochOf(now), epochOf(home))
 	}
@@ -67,15 +68,15 @@ func TestShare(t *testing.T) {
 	}
 }
 
-func shareView(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.ShareView {
+func shareView(c *harness.Cluster, s *devcluster.Server, name string) *argonv1.Share {
 	c.T.Helper()
-	res, err := c.API(s).Shares.GetShare(c.T.Context(), &argonv1.GetShareRequest{Name: name})
+	res, err := client.Get[*argonv1.Share](c.T.Context(), c.API(s), name)
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	return res.GetShare()
+	return res
 }
 
-func epochOf(v *argonv1.ShareView) uint64 {
-	return v.GetFileServer().GetMachine().GetAssignment().GetEpoch()
+func epochOf(v *argonv1.Share) uint64 {
+	return v.GetStatus().GetFileServer().GetStatus().GetAssignedEpoch()
 }

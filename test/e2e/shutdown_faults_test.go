@@ -163,7 +163,7 @@ func runCounterApp(c *harness.Cluster, name string, port int, flags ...string) *
 // appServer returns the server of a singleton's instance.
 func appServer(c *harness.Cluster, app string) *devcluster.Server {
 	c.T.Helper()
-	v, err := c.AppView(c.S(1), app)
+	v, err := c.View(c.S(1), app)
 	must(c.T, err)
-	return c.ByName(v.GetInstances()[0].GetServerName())
+	return c.ByName(v.GetStatus().GetInstances()[0].GetStatus().GetServerName())
 }

@@ -36,8 +36,8 @@ func TestClusterShutdown(t *testing.T) {
 		onAll(func(s *devcluster.Server) error { return s.Start(t.Context()) })
 		c.Eventually("both instances run again", func() bool {
 			for _, name := range []string{"low", "high"} {
-				v, err := c.AppView(s, name)
-				if err != nil || v.GetHealthy() != 1 || v.GetInstances()[0].GetMachine().GetStatus().GetStarts() != starts {
+				v, err := c.View(s, name)
+				if err != nil || v.GetStatus().GetHealthy() != 1 || v.GetStatus().GetInstances()[0].GetStatus().GetStarts() != starts {
 					return false
 				}
 			}

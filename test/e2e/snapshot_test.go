@@ -77,8 +77,8 @@ func TestSnapshots(t *testing.T) {
 		}
 		v, err := c.Volume(s, "copy")
 		must(t, err)
-		if v.GetVolume().GetBase() != nil {
-			t.Errorf("still based on %s", v.GetBase())
+		if v.GetStatus().GetBase() != "" {
+			t.Errorf("still based on %s", v.GetStatus().GetBase())
 		}
 	})
 	t.Run("accounting", func(t *testing.T) { checkAccounting(t, c) })
@@ -193,7 +193,7 @@ func TestHugeVolume(t *testing.T) {
 	c.Argon(s, "volume", "create", "clone", "--snapshot", "huge/now", "--replicas", "1")
 	v, err := c.Volume(s, "clone")
 	must(t, err)
-	dir := filepath.Join(s.Dir, "volumes", v.GetVolume().GetMeta().GetId())
+	dir := filepath.Join(s.Dir, "volumes", v.GetMeta().GetId())
 	used := func() uint64 {
 		n, err := strconv.ParseUint(strings.Fields(string(run(t, "du", "-s", "--block-size=1", dir)))[0], 10, 64)
 		must(t, err)

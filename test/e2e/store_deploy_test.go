@@ -92,7 +92,7 @@ func TestStore(t *testing.T) {
 	c.succeeds("disk ls", "ceph:big")
 	c.fails("disk add s1 --yes --store big "+device, "in use")
 	c.fails("disk rm s1 osd.0", "too few for 1 replica")
-	c.fails("secret rm "+c.store().GetCeph().GetKeySecret(), "is the key of store big")
+	c.fails("secret rm "+c.store().GetStatus().GetCeph().GetKeySecret(), "is the key of store big")
 	c.fails("cluster set --default-store other", "other")
 	c.succeeds("cluster set --default-store big", "big")
 	c.fails("store rm big --yes", "default store")
@@ -133,7 +133,7 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 		return string(out)
 	}
 	keyring := func(user string, caps ...string) string { return " --keyring " + c.File(key(user, caps...)) }
-	conf := "[global]\nmon host = " + owner.store().GetCeph().GetMonitors() + "\n"
+	conf := "[global]\nmon host = " + owner.store().GetStatus().GetCeph().GetMonitors() + "\n"
 	reader := cephcli.Client{Conf: c.File(conf + key("reader", "mon", "profile rbd, allow r")), User: "reader"}
 	for _, service := range []string{"mgr", "fs"} { // The guide says that this key can find these daemons.
 		must(t, reader.JSON(t.Context(), new(any), "ceph", service, "dump"))
@@ -147,7 +147,7 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	c.fails(add+limited+" --pool shares-data", "cannot write")
 	c.fails(add+admin+" --fs other", "file system other does not exist")
 	c.succeeds(add+limited, "external")
-	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, owner.store().GetDeployment().GetMonitors()[0].GetAddress()) {
+	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, owner.store().GetStatus().GetDeployment().GetMonitors()[0].GetAddress()) {
 		t.Errorf("addresses of the new store's daemons: got %v, want the monitor's", got)
 	}
 	c.fails("store set big"+wrong, "the key is wrong")
@@ -228,7 +228,7 @@ func TestStoreMembership(t *testing.T) {
 	createCephStore(t, c.Cluster, "big", c.S(2))
 	c.ceph(c.via, "rados -p rbd put object "+c.File("content"))
 	c.via = c.S(1)
-	oneDisk := func() bool { return len(c.store().GetDeployment().GetDisks()) == 1 }
+	oneDisk := func() bool { return len(c.store().GetStatus().GetDeployment().GetDisks()) == 1 }
 
 	c.succeeds("disk replace s2 osd.0 --yes "+cephtest.Device(t, osdBytes), "osd.1")
 	c.Eventually("the old disk is removed", oneDisk)

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
@@ -25,6 +26,6 @@ func createCephStore(t *testing.T, c *harness.Cluster, name string, servers ...*
 
 // getStore returns a store's record, or nil if the request fails.
 func getStore(t *testing.T, c *harness.Cluster, s *devcluster.Server, name string) *argonv1.Store {
-	res, _ := c.API(s).Stores.GetStore(t.Context(), &argonv1.GetStoreRequest{Name: name})
-	return res.GetStore().GetStore()
+	res, _ := client.Get[*argonv1.Store](t.Context(), c.API(s), name)
+	return res
 }

@@ -39,7 +39,7 @@ func TestMachineTransfer(t *testing.T) {
 	nics := func(name string) (macs []string) {
 		m, err := c.Machine(other, name)
 		must(t, err)
-		for _, n := range m.GetMachine().GetSpec().GetNetworks() {
+		for _, n := range m.GetSpec().GetNetworks() {
 			macs = append(macs, n.GetMac())
 		}
 		return macs

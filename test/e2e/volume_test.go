@@ -36,8 +36,8 @@ func TestDegradedVolumeHeals(t *testing.T) {
 	c.Eventually("two replicas are in sync", func() bool { return inSync(c, s, "data") == 2 })
 	v, err := c.Volume(s, "data")
 	must(t, err)
-	if v.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || v.GetAdvice() == "" {
-		t.Errorf("health %q, advice %q", v.GetHealth(), v.GetAdvice())
+	if v.GetStatus().GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED || v.GetStatus().GetAdvice() == "" {
+		t.Errorf("health %q, advice %q", v.GetStatus().GetHealth(), v.GetStatus().GetAdvice())
 	}
 	must(t, last.Start(t.Context()))
 	c.Healthy(s, "data")
@@ -61,7 +61,7 @@ func inSync(c *harness.Cluster, s *devcluster.Server, volume string) int {
 		return 0
 	}
 	n := 0
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
 			n++
 		}
@@ -121,7 +121,7 @@ func replicaOf(t *testing.T, c *harness.Cluster, volume string) *devcluster.Serv
 	c.Healthy(c.S(1), volume)
 	v, err := c.Volume(c.S(1), volume)
 	must(t, err)
-	return c.ByID(c.S(1), v.GetVolume().GetReplicas()[0].GetServerId())
+	return c.ByID(c.S(1), v.GetStatus().GetReplicas()[0].GetServerId())
 }
 
 func run(t *testing.T, name string, args ...string) []byte {

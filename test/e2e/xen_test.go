@@ -181,7 +181,7 @@ func (x *xenCluster) takeOver(w *harness.Watcher, boot int, name string, fault f
 	fault(home)
 	x.Eventually("the machine has left "+home.Name, func() bool {
 		v, err := x.Machine(x.S(1), "web")
-		return err == nil && v.GetServerName() != home.Name
+		return err == nil && v.GetStatus().GetServerName() != home.Name
 	})
 	if !fenced(home) {
 		x.T.Fatalf("%s: the domain on %s could still run after the takeover", name, home.Name)
@@ -225,7 +225,7 @@ func (x *xenCluster) failOver(w *harness.Watcher) {
 	x.takeOver(w, 5, "hung dom0", hang, func(h *host) bool { return strings.Contains(h.Console(), "Watchdog timer fired for domain 0") })
 
 	x.takeOver(w, 6, "last Xen server killed", (*host).PowerOff, (*host).Down)
-	if v, err := x.Machine(x.S(1), "web"); err != nil || v.GetServerName() != "s1" {
-		x.T.Fatalf("the machine is on %q, want QEMU on s1: %v", v.GetServerName(), err)
+	if v, err := x.Machine(x.S(1), "web"); err != nil || v.GetStatus().GetServerName() != "s1" {
+		x.T.Fatalf("the machine is on %q, want QEMU on s1: %v", v.GetStatus().GetServerName(), err)
 	}
 }

@@ -294,19 +294,19 @@ func (c *Cluster) API(s *devcluster.Server) *client.Client {
 }
 
 // Machine fetches the API's description of the named machine from server s.
-func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.MachineView, error) {
+func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.Machine, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := c.API(s).Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
-	return res.GetMachine(), err
+	res, err := client.Get[*argonv1.Machine](ctx, c.API(s), name)
+	return res, err
 }
 
 // Volume fetches the API's description of the named volume from server s.
-func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.VolumeView, error) {
+func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.Volume, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := c.API(s).Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: name})
-	return res.GetVolume(), err
+	res, err := client.Get[*argonv1.Volume](ctx, c.API(s), name)
+	return res, err
 }
 
 // Status fetches the cluster's status from a server.
@@ -352,10 +352,10 @@ func (c *Cluster) Running(s *devcluster.Server, machine string, not ...string) s
 	on := ""
 	c.Eventually("machine "+machine+" is running (not on "+strings.Join(not, ", ")+")", func() bool {
 		m, err := c.Machine(s, machine)
-		if err != nil || m.GetMachine().GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+		if err != nil || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
 			return false
 		}
-		on = m.GetServerName()
+		on = m.GetStatus().GetServerName()
 		for _, n := range not {
 			if n == on {
 				return false
@@ -371,7 +371,7 @@ func (c *Cluster) Healthy(s *devcluster.Server, volume string) {
 	c.T.Helper()
 	c.Eventually("volume "+volume+" is healthy", func() bool {
 		v, err := c.Volume(s, volume)
-		return err == nil && v.GetHealth() == argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
+		return err == nil && v.GetStatus().GetHealth() == argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	})
 }
 

@@ -64,12 +64,12 @@ var built = struct {
 	paths map[string]bool
 }{paths: map[string]bool{}}
 
-// AppView fetches the API's description of the named app from server s.
-func (c *Cluster) AppView(s *devcluster.Server, name string) (*argonv1.AppView, error) {
+// View fetches the API's description of the named app from server s.
+func (c *Cluster) View(s *devcluster.Server, name string) (*argonv1.App, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := c.API(s).Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
-	return res.GetApp(), err
+	res, err := client.Get[*argonv1.App](ctx, c.API(s), name)
+	return res, err
 }
 
 // InstanceSocket returns the current path of the named socket of an app instance on a server, or ""

@@ -19,7 +19,7 @@ var exemptions = map[string]string{
 		IssueClientCertificate RevokeClient SetConsoleCertificate`,
 	"is unsafe unless an operator has powered the server off": "ConfirmServerOff",
 	"stops every daemon, or needs a cluster that is stopping": "ShutDownCluster CancelClusterShutdown",
-	"needs a block device or Ceph":                            "AddDisk CreateStore SetStore RemoveStore",
+	"needs a block device or Ceph":                            "AddDisk",
 	"contacts a service outside the cluster":                  "SetIdentityProvider TestNotifier CreateMachineFromUrl",
 	"hashes a password, which is slow on purpose":             "Login SetPassword SetTotp",
 	"would lock the tester's users out":                       "Logout RemoveCredential",
@@ -59,7 +59,9 @@ func TestEveryKindIsGenerated(t *testing.T) {
 	}
 	for _, kind := range schema.Kinds() {
 		for _, rpc := range []string{"CreateResource", "UpdateResource", "DeleteResource"} {
-			if !generated[[2]string{rpc, kind}] {
+			// A store needs Ceph, and only an import creates an image.
+			exempt := kind == "store" || kind == "image" && rpc == "CreateResource"
+			if !exempt && !generated[[2]string{rpc, kind}] {
 				t.Errorf("operations.txt lacks %s for the kind %s", rpc, kind)
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -17,14 +18,14 @@ import (
 
 // attach attaches a volume for a machine, and drops its unreachable replicas.
 func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
-	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
+	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *catalogv1.Volume) error {
 		_, err := mirror.Take(v, volume.Primary{ServerID: s.id, MachineID: machineID}, s.w.Now())
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error { return whatif.Resync(v, s.w.reaches, false, s.w.Now()) })
+	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *catalogv1.Volume) error { return whatif.Resync(v, s.w.reaches, false, s.w.Now()) })
 	if err != nil {
 		return err
 	}
@@ -34,7 +35,7 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 // shouldResync reports whether this server is responsible for updating a volume's replicas. If the
 // volume is attached, its primary is responsible. Otherwise the server with the first in-sync
 // replica is responsible.
-func (s *server) shouldResync(v *argonv1.Volume) bool {
+func (s *server) shouldResync(v *catalogv1.Volume) bool {
 	primary := v.GetAttachment().GetServerId()
 	if primary == "" || primary != s.id && !s.w.reaches(primary) && v.GetAttachment().GetMachineId() == "" {
 		for _, r := range v.GetReplicas() {
@@ -51,10 +52,10 @@ func (s *server) shouldResync(v *argonv1.Volume) bool {
 }
 
 // resync drops unreachable replicas and resyncs stale ones, which takes no time in the simulation.
-func (s *server) resync(ctx context.Context, v *argonv1.Volume) error {
+func (s *server) resync(ctx context.Context, v *catalogv1.Volume) error {
 	id, maintenance := v.GetMeta().GetId(), v.GetAttachment().GetMachineId() == ""
 	if maintenance {
-		_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		_, err := s.store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 			if !s.shouldResync(v) {
 				return catalog.ErrUnchanged
 			}
@@ -65,7 +66,7 @@ func (s *server) resync(ctx context.Context, v *argonv1.Volume) error {
 			return err
 		}
 	}
-	_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+	_, err := s.store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 		if v.GetAttachment().GetServerId() != s.id {
 			return catalog.ErrUnchanged
 		}
@@ -76,7 +77,7 @@ func (s *server) resync(ctx context.Context, v *argonv1.Volume) error {
 
 // reconcileReplica creates or deletes this server's replica of a volume.
 func (s *server) reconcileReplica(ctx context.Context, volumeID string) error {
-	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *argonv1.Volume) error {
+	_, err := s.store.Volumes.Update(ctx, volumeID, func(v *catalogv1.Volume) error {
 		v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 			return r.GetServerId() == s.id && record.BeingRemoved(r)
 		})
@@ -96,7 +97,7 @@ func (s *server) roll(ctx context.Context) error {
 	if id == "" {
 		return nil
 	}
-	_, err := s.store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+	_, err := s.store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 		if v.GetAttachment().GetServerId() != s.id {
 			return catalog.ErrUnchanged
 		}

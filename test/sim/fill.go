@@ -75,6 +75,6 @@ func createBatch(ctx context.Context, store *catalog.Store, records []proto.Mess
 }
 
 // serving returns the status that a primary reports for a healthy volume.
-func serving(volumeID string) *argonv1.VolumeStatus {
-	return &argonv1.VolumeStatus{VolumeId: volumeID, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+func serving(volumeID string) *argonv1.PrimaryStatus {
+	return &argonv1.PrimaryStatus{VolumeId: volumeID, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -120,8 +121,8 @@ type stubStream struct {
 	revision atomic.Int64
 	// The machines and volumes fields hold the records of the server's machines and volumes. Both
 	// are nil until the first response arrives on the catalog stream.
-	machines map[string]*argonv1.Machine
-	volumes  map[string]*argonv1.Volume
+	machines map[string]*catalogv1.Machine
+	volumes  map[string]*catalogv1.Volume
 }
 
 // Receive implements catalog.Requests. It polls when there has been no update for a while.
@@ -152,7 +153,7 @@ func (t *stubStream) Receive() (*peerv1.FollowCatalogRequest, error) {
 func (t *stubStream) Send(res *peerv1.FollowCatalogResponse) error {
 	s := t.server
 	if t.machines == nil {
-		t.machines, t.volumes = map[string]*argonv1.Machine{}, map[string]*argonv1.Volume{}
+		t.machines, t.volumes = map[string]*catalogv1.Machine{}, map[string]*catalogv1.Volume{}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

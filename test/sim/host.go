@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -115,7 +116,7 @@ func (h watchedHypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hyp
 
 // Attach implements agentvolume.Driver.
 func (h *host) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
-	v, err := h.store.Volumes.Update(ctx, req.VolumeID, func(v *argonv1.Volume) error {
+	v, err := h.store.Volumes.Update(ctx, req.VolumeID, func(v *catalogv1.Volume) error {
 		if v.GetEpoch() != req.Epoch {
 			return reconcile.ErrStale
 		}
@@ -182,12 +183,12 @@ type attachment struct {
 	end   context.CancelCauseFunc
 }
 
-func (a *attachment) Disk() hypervisor.Disk         { return hypervisor.Disk{Export: a.id} }
-func (a *attachment) Device() volume.Device         { return nil }
-func (a *attachment) Ready() <-chan struct{}        { return a.ready }
-func (a *attachment) Done() <-chan struct{}         { return a.over.Done() }
-func (a *attachment) Status() *argonv1.VolumeStatus { return serving(a.id) }
-func (a *attachment) Abandon()                      { a.end(nil) }
+func (a *attachment) Disk() hypervisor.Disk          { return hypervisor.Disk{Export: a.id} }
+func (a *attachment) Device() volume.Device          { return nil }
+func (a *attachment) Ready() <-chan struct{}         { return a.ready }
+func (a *attachment) Done() <-chan struct{}          { return a.over.Done() }
+func (a *attachment) Status() *argonv1.PrimaryStatus { return serving(a.id) }
+func (a *attachment) Abandon()                       { a.end(nil) }
 
 func (a *attachment) Err() error {
 	if err := context.Cause(a.over); errors.Is(err, volume.ErrDeposed) {
@@ -205,7 +206,7 @@ func (a *attachment) Detach(ctx context.Context) error {
 }
 
 // follow reconciles the attachment with the volume's record.
-func (a *attachment) follow(ctx context.Context, v *argonv1.Volume) error {
+func (a *attachment) follow(ctx context.Context, v *catalogv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
 		a.end(volume.ErrDeposed)
@@ -216,7 +217,7 @@ func (a *attachment) follow(ctx context.Context, v *argonv1.Volume) error {
 }
 
 func (a *attachment) settle(ctx context.Context, release bool) error {
-	_, err := a.on.store.Volumes.Update(ctx, a.id, func(v *argonv1.Volume) error {
+	_, err := a.on.store.Volumes.Update(ctx, a.id, func(v *catalogv1.Volume) error {
 		if v.GetEpoch() != a.epoch || v.GetAttachment() == nil {
 			return catalog.ErrUnchanged
 		}

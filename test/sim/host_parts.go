@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/replica"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -65,19 +66,21 @@ func (nopResources) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{},
 func (nopResources) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
 func (nopResources) Retire(string) error              { return nil }
 func (nopResources) Close(string)                     {}
-func (nopResources) Release(*argonv1.Machine) error   { return nil }
+func (nopResources) Release(*catalogv1.Machine) error { return nil }
 func (nopResources) Make(string) (string, error)      { return "", nil }
 func (nopResources) Remove(string, string)            {}
 func (nopResources) Scan([]string) []string           { return nil }
 func (nopResources) Forget(string)                    {}
 
-func (nopResources) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }
+func (nopResources) Write(context.Context, string, *catalogv1.Machine) (string, error) {
+	return "", nil
+}
 
-func (nopResources) Open(context.Context, *argonv1.Machine, string) ([]hypervisor.Port, error) {
+func (nopResources) Open(context.Context, *catalogv1.Machine, string) ([]hypervisor.Port, error) {
 	return nil, nil
 }
 
-func (nopResources) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (nopResources) Plug(_ *catalogv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
 	return hypervisor.Network{MAC: i.GetMac()}, nil
 }
 
@@ -90,7 +93,7 @@ func (noImages) Remove(context.Context, string) error      { return nil }
 
 func (noImages) RemoveTree(context.Context, string) error { return nil }
 
-func (noImages) Fetch(context.Context, *argonv1.Image, []*argonv1.Server, func(int64, int64)) error {
+func (noImages) Fetch(context.Context, *catalogv1.Image, []*argonv1.Server, func(int64, int64)) error {
 	return errors.ErrUnsupported
 }
 

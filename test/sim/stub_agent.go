@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -32,8 +33,8 @@ type stubAgent struct {
 	mu sync.Mutex
 	// revision is the catalog revision that the records reflect.
 	revision int64
-	machines map[string]*argonv1.Machine
-	volumes  map[string]*argonv1.Volume
+	machines map[string]*catalogv1.Machine
+	volumes  map[string]*catalogv1.Volume
 	// guests maps the running guests to their epochs.
 	guests map[string]uint64
 	// The busy map has an entry for each reconciliation task (job) that is running. The value is
@@ -217,7 +218,7 @@ func (s *stubAgent) due() (jobs []job) {
 }
 
 // run attaches a machine's volumes and starts its guest.
-func (s *stubAgent) run(ctx context.Context, m *argonv1.Machine) (err error) {
+func (s *stubAgent) run(ctx context.Context, m *catalogv1.Machine) (err error) {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	if _, adopted := s.epochOf(id); !adopted || m.GetStatus().GetEpoch() != epoch {
 		if m, err = s.report(ctx, m, argonv1.MachineState_MACHINE_STATE_STARTING); err != nil {
@@ -252,9 +253,9 @@ func (s *stubAgent) epochOf(machineID string) (epoch uint64, here bool) {
 }
 
 // report writes a machine's status and returns the updated record.
-func (s *stubAgent) report(ctx context.Context, m *argonv1.Machine, state argonv1.MachineState) (*argonv1.Machine, error) {
+func (s *stubAgent) report(ctx context.Context, m *catalogv1.Machine, state argonv1.MachineState) (*catalogv1.Machine, error) {
 	next := proto.CloneOf(m)
-	next.Status = &argonv1.MachineStatus{
+	next.Status = &catalogv1.MachineStatus{
 		State: state, ServerId: s.id, Epoch: m.GetAssignment().GetEpoch(), Starts: m.GetStatus().GetStarts(),
 		Since: timestamppb.New(s.w.Now()),
 	}

@@ -63,7 +63,7 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 	}
 	for m := range servers * MachinesEach {
 		on := ID("s", m%servers)
-		st.Machines.Put(ID("m", m), &argonv1.Machine{
+		st.Machines.Put(ID("m", m), &catalogv1.Machine{
 			Meta: meta("m", m), Kind: record.KindVM,
 			Spec: &argonv1.MachineSpec{
 				Cpus: 1, MemoryBytes: 4 << 30, VolumeIds: []string{ID("v", m)},
@@ -72,9 +72,9 @@ func SyntheticState(servers, networkSize int) *catalog.State {
 					Addresses: []string{netip.AddrFrom4([4]byte{10, 128 + byte(m>>16), byte(m >> 8), byte(m)}).String()},
 				}},
 			},
-			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-			Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
-			Status: &argonv1.MachineStatus{
+			Run:        &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+			Assignment: &catalogv1.Assignment{ServerId: on, Epoch: 1},
+			Status: &catalogv1.MachineStatus{
 				State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1, Starts: 1, Since: since,
 			},
 		})
@@ -96,8 +96,8 @@ func syntheticServer(meta *argonv1.Meta, s, servers int) *argonv1.Server {
 // syntheticVolume returns the record of volume number v. Volumes whose first replicas share a
 // server have their second replicas spread over different servers. When that server fails, the
 // rebuild therefore reads from many servers.
-func syntheticVolume(meta *argonv1.Meta, v, servers int) *argonv1.Volume {
-	r := &argonv1.Volume{
+func syntheticVolume(meta *argonv1.Meta, v, servers int) *catalogv1.Volume {
+	r := &catalogv1.Volume{
 		Meta: meta, SizeBytes: 10 << 30, DesiredReplicas: 2, NextReplicaId: 3, Epoch: 1, Generation: 2, Clean: true,
 	}
 	for i, on := range []int{v, v + servers/2 + v/servers%max(1, servers/4)} {

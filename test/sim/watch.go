@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -145,13 +145,13 @@ func (t *watch) update(st *catalog.State, changes catalog.Changes, faultCount in
 	t.changed = make(chan struct{})
 }
 
-func (t *watch) machine(id string, m *argonv1.Machine) {
+func (t *watch) machine(id string, m *catalogv1.Machine) {
 	placed := m == nil || t.w.reaches(m.GetAssignment().GetServerId())
 	mark(t.unplaced, id, !placed)
 	mark(t.down, id, m != nil && !(placed && record.Running(m)))
 }
 
-func (t *watch) volume(id string, v *argonv1.Volume) {
+func (t *watch) volume(id string, v *catalogv1.Volume) {
 	good := 0
 	for _, r := range record.InSyncSet(v) {
 		if t.w.reaches(r.GetServerId()) {

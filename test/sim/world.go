@@ -207,7 +207,7 @@ func (w *World) WaitForSteadyState(ctx context.Context) error {
 
 // reportVolumeStatus writes the status that the volumes' primaries would report.
 func (w *World) reportVolumeStatus(ctx context.Context, st *catalog.State) error {
-	var held []*argonv1.VolumeStatus
+	var held []*argonv1.PrimaryStatus
 	for v := range st.Volumes.Values() {
 		if v.GetAttachment() != nil {
 			held = append(held, serving(v.GetMeta().GetId()))

@@ -48,12 +48,12 @@ type usedKey struct {
 func newKVWorkload(w *soakEnv) *kvWorkload {
 	k := &kvWorkload{w: w, instances: map[string]string{}}
 	w.Argon(w.S(1), "app", "run", "keeper", "--image", "db", "--instances", "all", "--memory", "64MiB")
-	v, err := w.AppView(w.S(1), "keeper")
-	if err != nil || len(v.GetInstances()) != servers {
-		w.T.Fatalf("app has %d instances, want one per server (error: %v)", len(v.GetInstances()), err)
+	v, err := w.View(w.S(1), "keeper")
+	if err != nil || len(v.GetStatus().GetInstances()) != servers {
+		w.T.Fatalf("app has %d instances, want one per server (error: %v)", len(v.GetStatus().GetInstances()), err)
 	}
-	for _, m := range v.GetInstances() {
-		k.instances[m.GetServerName()] = m.GetMachine().GetMeta().GetId()
+	for _, m := range v.GetStatus().GetInstances() {
+		k.instances[m.GetStatus().GetServerName()] = m.GetMeta().GetId()
 	}
 	return k
 }

@@ -243,7 +243,7 @@ func (o *operator) check(ctx context.Context, j *job) error {
 		if err != nil {
 			return err
 		}
-		for _, r := range v.GetVolume().GetReplicas() {
+		for _, r := range v.GetStatus().GetReplicas() {
 			s := o.w.ByID(o.w.S(1), r.GetServerId())
 			o.w.Eventually(clone+" was read on "+s.Name, func() bool {
 				err = o.verifyClone(ctx, s, clone, j, name)

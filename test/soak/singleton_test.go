@@ -24,11 +24,11 @@ type singletonWorkload struct {
 func newSingletonWorkload(w *soakEnv) *singletonWorkload {
 	s := w.S(1)
 	w.Argon(s, "app", "run", "db", harness.Program(w.T), "--singleton", "--memory", "64MiB", "--publish", "8081:80", "--volume", "dbdata:/data,size=64MiB,replicas=3", "--", "count")
-	v, err := w.AppView(s, "db")
+	v, err := w.View(s, "db")
 	if err != nil {
 		w.T.Fatal(err)
 	}
-	meta := v.GetInstances()[0].GetMachine().GetMeta()
+	meta := v.GetStatus().GetInstances()[0].GetMeta()
 	return &singletonWorkload{w: w, id: meta.GetId(), name: meta.GetName()}
 }
 

@@ -169,7 +169,7 @@ func (w *soakEnv) check(j *job) {
 		return
 	}
 	sums := make(map[string]string)
-	for _, r := range v.GetVolume().GetReplicas() {
+	for _, r := range v.GetStatus().GetReplicas() {
 		s := w.ByID(w.S(1), r.GetServerId())
 		sum, err := w.sum(s, j)
 		if err != nil {
@@ -177,7 +177,7 @@ func (w *soakEnv) check(j *job) {
 		}
 		sums[s.Name] = sum
 	}
-	if n := len(v.GetVolume().GetReplicas()); n != int(v.GetVolume().GetDesiredReplicas()) {
+	if n := len(v.GetStatus().GetReplicas()); n != int(v.GetSpec().GetReplicas()) {
 		w.T.Errorf("%s has %d replicas", j.name, n)
 	}
 	w.logf("%s: %v", j.name, sums)
@@ -199,7 +199,7 @@ func (w *soakEnv) checkScrub(j *job) {
 		w.T.Error(err)
 		return
 	}
-	if s := v.GetVolume().GetScrub(); s.GetRepaired() > 0 || s.GetUnresolved() > 0 {
+	if s := v.GetStatus().GetScrub(); s.GetRepaired() > 0 || s.GetUnresolved() > 0 {
 		w.T.Errorf("%s: a scrub found differences: %v", j.name, s)
 	}
 }
@@ -209,16 +209,16 @@ func (w *soakEnv) checkScrub(j *job) {
 func (w *soakEnv) checkUsage(j *job) {
 	w.Eventually(j.name+" reports accurate disk usage", func() bool {
 		v, err := w.Volume(w.S(1), j.name)
-		if err != nil || len(v.GetUsage()) < len(v.GetVolume().GetReplicas()) {
+		if err != nil || len(v.GetStatus().GetUsage()) < len(v.GetStatus().GetReplicas()) {
 			return false
 		}
-		for _, u := range v.GetUsage() {
-			for _, r := range v.GetVolume().GetReplicas() {
+		for _, u := range v.GetStatus().GetUsage() {
+			for _, r := range v.GetStatus().GetReplicas() {
 				if r.GetId() != u.GetReplicaId() {
 					continue
 				}
 				s := w.ByID(w.S(1), r.GetServerId())
-				dir := filepath.Join(s.Dir, "volumes", v.GetVolume().GetMeta().GetId(), fmt.Sprint(r.GetId()))
+				dir := filepath.Join(s.Dir, "volumes", v.GetMeta().GetId(), fmt.Sprint(r.GetId()))
 				is, told := diskUsage(dir), int64(u.GetUsedBytes())
 				if max(is-told, told-is)*100 > is {
 					return false
@@ -286,12 +286,12 @@ func (w *soakEnv) allInSync(name string) bool {
 			continue
 		}
 		n := 0
-		for _, r := range v.GetVolume().GetReplicas() {
+		for _, r := range v.GetStatus().GetReplicas() {
 			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {
 				n++
 			}
 		}
-		return n >= 2 && n == int(v.GetVolume().GetDesiredReplicas())
+		return n >= 2 && n == int(v.GetSpec().GetReplicas())
 	}
 	return false
 }

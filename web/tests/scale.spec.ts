@@ -13,16 +13,16 @@ function simulatedStream(length: number) {
     const name = `vm-${String(i).padStart(5, "0")}`;
     const machine = {
       meta: { id: name, name, labels: { tier: "web" } },
-      spec: {
-        cpus: 2,
-        memoryBytes: 1n << 30n,
-        volumeIds: [name],
-        networks: [{ addresses: [`10.0.${i >> 8}.${i & 255}`] }],
+      spec: { cpus: 2, memoryBytes: 1n << 30n, networks: [{ addresses: [`10.0.${i >> 8}.${i & 255}`] }] },
+      status: {
+        state: MachineState.RUNNING,
+        assignedServerId: "s1",
+        serverName: "s1",
+        volumeNames: [name],
+        guest: { hostname: markup, os: markup, addresses: [markup] },
       },
-      assignment: { serverId: "s1" },
-      status: { state: MachineState.RUNNING, guest: { hostname: markup, os: markup, addresses: [markup] } },
     };
-    return { id: name, view: { case: "machine" as const, value: { machine, serverName: "s1" } } };
+    return { id: name, view: { case: "machine" as const, value: machine } };
   });
   return Buffer.from(
     encodeEnvelope(

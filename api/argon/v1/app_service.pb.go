@@ -24,677 +24,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type AppView struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	App       *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
-	Instances []*MachineView         `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
-	// The numbers of healthy and desired instances.
-	Healthy uint32 `protobuf:"varint,3,opt,name=healthy,proto3" json:"healthy,omitempty"`
-	Desired uint32 `protobuf:"varint,4,opt,name=desired,proto3" json:"desired,omitempty"`
-	// The image's name.
-	Image string `protobuf:"bytes,5,opt,name=image,proto3" json:"image,omitempty"`
-	// For a job: the numbers of tasks that have completed and that have failed permanently.
-	Done   uint32 `protobuf:"varint,6,opt,name=done,proto3" json:"done,omitempty"`
-	Failed uint32 `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
-	// The next scheduled run of a cron job.
-	NextRun *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
-	// The instances run the HEALTHCHECK command of their image.
-	UsesImageHealthCheck bool `protobuf:"varint,9,opt,name=uses_image_health_check,json=usesImageHealthCheck,proto3" json:"uses_image_health_check,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
-}
-
-func (x *AppView) Reset() {
-	*x = AppView{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AppView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AppView) ProtoMessage() {}
-
-func (x *AppView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AppView.ProtoReflect.Descriptor instead.
-func (*AppView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *AppView) GetApp() *App {
-	if x != nil {
-		return x.App
-	}
-	return nil
-}
-
-func (x *AppView) GetInstances() []*MachineView {
-	if x != nil {
-		return x.Instances
-	}
-	return nil
-}
-
-func (x *AppView) GetHealthy() uint32 {
-	if x != nil {
-		return x.Healthy
-	}
-	return 0
-}
-
-func (x *AppView) GetDesired() uint32 {
-	if x != nil {
-		return x.Desired
-	}
-	return 0
-}
-
-func (x *AppView) GetImage() string {
-	if x != nil {
-		return x.Image
-	}
-	return ""
-}
-
-func (x *AppView) GetDone() uint32 {
-	if x != nil {
-		return x.Done
-	}
-	return 0
-}
-
-func (x *AppView) GetFailed() uint32 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *AppView) GetNextRun() *timestamppb.Timestamp {
-	if x != nil {
-		return x.NextRun
-	}
-	return nil
-}
-
-func (x *AppView) GetUsesImageHealthCheck() bool {
-	if x != nil {
-		return x.UsesImageHealthCheck
-	}
-	return false
-}
-
-type CreateAppRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The container image may be given by name.
-	Spec   *AppSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Labels map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// See Meta.deletion_protection.
-	DeletionProtection bool `protobuf:"varint,4,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *CreateAppRequest) Reset() {
-	*x = CreateAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateAppRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateAppRequest) ProtoMessage() {}
-
-func (x *CreateAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateAppRequest.ProtoReflect.Descriptor instead.
-func (*CreateAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *CreateAppRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateAppRequest) GetSpec() *AppSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateAppRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *CreateAppRequest) GetDeletionProtection() bool {
-	if x != nil {
-		return x.DeletionProtection
-	}
-	return false
-}
-
-type CreateAppResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	App   *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
-	// Differences from Docker that affect the app, such as a VOLUME of the image without a volume.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateAppResponse) Reset() {
-	*x = CreateAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateAppResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateAppResponse) ProtoMessage() {}
-
-func (x *CreateAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateAppResponse.ProtoReflect.Descriptor instead.
-func (*CreateAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateAppResponse) GetApp() *AppView {
-	if x != nil {
-		return x.App
-	}
-	return nil
-}
-
-func (x *CreateAppResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
-type ListAppsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListAppsRequest) Reset() {
-	*x = ListAppsRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListAppsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListAppsRequest) ProtoMessage() {}
-
-func (x *ListAppsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListAppsRequest.ProtoReflect.Descriptor instead.
-func (*ListAppsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ListAppsRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListAppsRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListAppsRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-type ListAppsResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Apps  []*AppView             `protobuf:"bytes,1,rep,name=apps,proto3" json:"apps,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListAppsResponse) Reset() {
-	*x = ListAppsResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListAppsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListAppsResponse) ProtoMessage() {}
-
-func (x *ListAppsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListAppsResponse.ProtoReflect.Descriptor instead.
-func (*ListAppsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListAppsResponse) GetApps() []*AppView {
-	if x != nil {
-		return x.Apps
-	}
-	return nil
-}
-
-func (x *ListAppsResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetAppRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetAppRequest) Reset() {
-	*x = GetAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetAppRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetAppRequest) ProtoMessage() {}
-
-func (x *GetAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetAppRequest.ProtoReflect.Descriptor instead.
-func (*GetAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *GetAppRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetAppResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetAppResponse) Reset() {
-	*x = GetAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetAppResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetAppResponse) ProtoMessage() {}
-
-func (x *GetAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetAppResponse.ProtoReflect.Descriptor instead.
-func (*GetAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GetAppResponse) GetApp() *AppView {
-	if x != nil {
-		return x.App
-	}
-	return nil
-}
-
-type WatchAppRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchAppRequest) Reset() {
-	*x = WatchAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchAppRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchAppRequest) ProtoMessage() {}
-
-func (x *WatchAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchAppRequest.ProtoReflect.Descriptor instead.
-func (*WatchAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *WatchAppRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type WatchAppResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchAppResponse) Reset() {
-	*x = WatchAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchAppResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchAppResponse) ProtoMessage() {}
-
-func (x *WatchAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchAppResponse.ProtoReflect.Descriptor instead.
-func (*WatchAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *WatchAppResponse) GetApp() *AppView {
-	if x != nil {
-		return x.App
-	}
-	return nil
-}
-
-type SetAppRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The complete new spec: the one that GetApp returned, with the changes applied. If unset, the spec
-	// is unchanged.
-	Spec *AppSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Labels to set and to remove. They also apply to the instances, which are not restarted.
-	Labels       map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels []string          `protobuf:"bytes,5,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	// See Meta.deletion_protection. If unset, the protection is unchanged.
-	DeletionProtection *bool `protobuf:"varint,6,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *SetAppRequest) Reset() {
-	*x = SetAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetAppRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetAppRequest) ProtoMessage() {}
-
-func (x *SetAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetAppRequest.ProtoReflect.Descriptor instead.
-func (*SetAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetAppRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetAppRequest) GetSpec() *AppSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetAppRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetAppRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetAppRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-func (x *SetAppRequest) GetDeletionProtection() bool {
-	if x != nil && x.DeletionProtection != nil {
-		return *x.DeletionProtection
-	}
-	return false
-}
-
-type SetAppResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	App   *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
-	// Differences from Docker that affect the app, such as a VOLUME of the image without a volume.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetAppResponse) Reset() {
-	*x = SetAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetAppResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetAppResponse) ProtoMessage() {}
-
-func (x *SetAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetAppResponse.ProtoReflect.Descriptor instead.
-func (*SetAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *SetAppResponse) GetApp() *AppView {
-	if x != nil {
-		return x.App
-	}
-	return nil
-}
-
-func (x *SetAppResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
 type RollBackAppRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -708,7 +37,7 @@ type RollBackAppRequest struct {
 
 func (x *RollBackAppRequest) Reset() {
 	*x = RollBackAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[11]
+	mi := &file_argon_v1_app_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -720,7 +49,7 @@ func (x *RollBackAppRequest) String() string {
 func (*RollBackAppRequest) ProtoMessage() {}
 
 func (x *RollBackAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[11]
+	mi := &file_argon_v1_app_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -733,7 +62,7 @@ func (x *RollBackAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackAppRequest.ProtoReflect.Descriptor instead.
 func (*RollBackAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *RollBackAppRequest) GetName() string {
@@ -759,14 +88,14 @@ func (x *RollBackAppRequest) GetRevision() int64 {
 
 type RollBackAppResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	App           *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RollBackAppResponse) Reset() {
 	*x = RollBackAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[12]
+	mi := &file_argon_v1_app_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +107,7 @@ func (x *RollBackAppResponse) String() string {
 func (*RollBackAppResponse) ProtoMessage() {}
 
 func (x *RollBackAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[12]
+	mi := &file_argon_v1_app_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,10 +120,10 @@ func (x *RollBackAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackAppResponse.ProtoReflect.Descriptor instead.
 func (*RollBackAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *RollBackAppResponse) GetApp() *AppView {
+func (x *RollBackAppResponse) GetApp() *App {
 	if x != nil {
 		return x.App
 	}
@@ -812,7 +141,7 @@ type StartAppRequest struct {
 
 func (x *StartAppRequest) Reset() {
 	*x = StartAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[13]
+	mi := &file_argon_v1_app_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +153,7 @@ func (x *StartAppRequest) String() string {
 func (*StartAppRequest) ProtoMessage() {}
 
 func (x *StartAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[13]
+	mi := &file_argon_v1_app_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +166,7 @@ func (x *StartAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartAppRequest.ProtoReflect.Descriptor instead.
 func (*StartAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StartAppRequest) GetName() string {
@@ -856,14 +185,14 @@ func (x *StartAppRequest) GetRevision() int64 {
 
 type StartAppResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	App           *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartAppResponse) Reset() {
 	*x = StartAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[14]
+	mi := &file_argon_v1_app_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +204,7 @@ func (x *StartAppResponse) String() string {
 func (*StartAppResponse) ProtoMessage() {}
 
 func (x *StartAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[14]
+	mi := &file_argon_v1_app_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,10 +217,10 @@ func (x *StartAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartAppResponse.ProtoReflect.Descriptor instead.
 func (*StartAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *StartAppResponse) GetApp() *AppView {
+func (x *StartAppResponse) GetApp() *App {
 	if x != nil {
 		return x.App
 	}
@@ -909,7 +238,7 @@ type StopAppRequest struct {
 
 func (x *StopAppRequest) Reset() {
 	*x = StopAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[15]
+	mi := &file_argon_v1_app_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +250,7 @@ func (x *StopAppRequest) String() string {
 func (*StopAppRequest) ProtoMessage() {}
 
 func (x *StopAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[15]
+	mi := &file_argon_v1_app_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +263,7 @@ func (x *StopAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopAppRequest.ProtoReflect.Descriptor instead.
 func (*StopAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StopAppRequest) GetName() string {
@@ -953,14 +282,14 @@ func (x *StopAppRequest) GetRevision() int64 {
 
 type StopAppResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	App           *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StopAppResponse) Reset() {
 	*x = StopAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[16]
+	mi := &file_argon_v1_app_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -972,7 +301,7 @@ func (x *StopAppResponse) String() string {
 func (*StopAppResponse) ProtoMessage() {}
 
 func (x *StopAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[16]
+	mi := &file_argon_v1_app_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -985,10 +314,10 @@ func (x *StopAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopAppResponse.ProtoReflect.Descriptor instead.
 func (*StopAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *StopAppResponse) GetApp() *AppView {
+func (x *StopAppResponse) GetApp() *App {
 	if x != nil {
 		return x.App
 	}
@@ -1006,7 +335,7 @@ type RestartAppRequest struct {
 
 func (x *RestartAppRequest) Reset() {
 	*x = RestartAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[17]
+	mi := &file_argon_v1_app_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +347,7 @@ func (x *RestartAppRequest) String() string {
 func (*RestartAppRequest) ProtoMessage() {}
 
 func (x *RestartAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[17]
+	mi := &file_argon_v1_app_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +360,7 @@ func (x *RestartAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartAppRequest.ProtoReflect.Descriptor instead.
 func (*RestartAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RestartAppRequest) GetName() string {
@@ -1050,14 +379,14 @@ func (x *RestartAppRequest) GetRevision() int64 {
 
 type RestartAppResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	App           *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestartAppResponse) Reset() {
 	*x = RestartAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[18]
+	mi := &file_argon_v1_app_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +398,7 @@ func (x *RestartAppResponse) String() string {
 func (*RestartAppResponse) ProtoMessage() {}
 
 func (x *RestartAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[18]
+	mi := &file_argon_v1_app_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,139 +411,12 @@ func (x *RestartAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartAppResponse.ProtoReflect.Descriptor instead.
 func (*RestartAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *RestartAppResponse) GetApp() *AppView {
+func (x *RestartAppResponse) GetApp() *App {
 	if x != nil {
 		return x.App
-	}
-	return nil
-}
-
-type RemoveAppRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Remove the app even if its desired state is running.
-	Force bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	// See SetAppRequest.revision.
-	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The data losses that the caller accepts. If the removal would destroy anything that is not
-	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
-	// entries to add.
-	AcceptedLosses []string `protobuf:"bytes,4,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
-	// Accept all losses without listing them. This does not override deletion protection.
-	AcceptLoss    bool `protobuf:"varint,5,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveAppRequest) Reset() {
-	*x = RemoveAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveAppRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveAppRequest) ProtoMessage() {}
-
-func (x *RemoveAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveAppRequest.ProtoReflect.Descriptor instead.
-func (*RemoveAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *RemoveAppRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveAppRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-func (x *RemoveAppRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RemoveAppRequest) GetAcceptedLosses() []string {
-	if x != nil {
-		return x.AcceptedLosses
-	}
-	return nil
-}
-
-func (x *RemoveAppRequest) GetAcceptLoss() bool {
-	if x != nil {
-		return x.AcceptLoss
-	}
-	return false
-}
-
-type RemoveAppResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The app's volumes, which are not removed.
-	KeptVolumes   []string `protobuf:"bytes,1,rep,name=kept_volumes,json=keptVolumes,proto3" json:"kept_volumes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveAppResponse) Reset() {
-	*x = RemoveAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveAppResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveAppResponse) ProtoMessage() {}
-
-func (x *RemoveAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveAppResponse.ProtoReflect.Descriptor instead.
-func (*RemoveAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *RemoveAppResponse) GetKeptVolumes() []string {
-	if x != nil {
-		return x.KeptVolumes
 	}
 	return nil
 }
@@ -1242,7 +444,7 @@ type ReadAppLogRequest struct {
 
 func (x *ReadAppLogRequest) Reset() {
 	*x = ReadAppLogRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[21]
+	mi := &file_argon_v1_app_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +456,7 @@ func (x *ReadAppLogRequest) String() string {
 func (*ReadAppLogRequest) ProtoMessage() {}
 
 func (x *ReadAppLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[21]
+	mi := &file_argon_v1_app_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +469,7 @@ func (x *ReadAppLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAppLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadAppLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadAppLogRequest) GetName() string {
@@ -1335,7 +537,7 @@ type ReadAppLogResponse struct {
 
 func (x *ReadAppLogResponse) Reset() {
 	*x = ReadAppLogResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[22]
+	mi := &file_argon_v1_app_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +549,7 @@ func (x *ReadAppLogResponse) String() string {
 func (*ReadAppLogResponse) ProtoMessage() {}
 
 func (x *ReadAppLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[22]
+	mi := &file_argon_v1_app_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +562,7 @@ func (x *ReadAppLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAppLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadAppLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReadAppLogResponse) GetInstance() uint32 {
@@ -1413,7 +615,7 @@ type ExecInAppRequest struct {
 
 func (x *ExecInAppRequest) Reset() {
 	*x = ExecInAppRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[23]
+	mi := &file_argon_v1_app_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +627,7 @@ func (x *ExecInAppRequest) String() string {
 func (*ExecInAppRequest) ProtoMessage() {}
 
 func (x *ExecInAppRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[23]
+	mi := &file_argon_v1_app_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +640,7 @@ func (x *ExecInAppRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppRequest.ProtoReflect.Descriptor instead.
 func (*ExecInAppRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ExecInAppRequest) GetStart() *ExecInAppRequest_Start {
@@ -1489,7 +691,7 @@ type ExecInAppResponse struct {
 
 func (x *ExecInAppResponse) Reset() {
 	*x = ExecInAppResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[24]
+	mi := &file_argon_v1_app_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +703,7 @@ func (x *ExecInAppResponse) String() string {
 func (*ExecInAppResponse) ProtoMessage() {}
 
 func (x *ExecInAppResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[24]
+	mi := &file_argon_v1_app_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +716,7 @@ func (x *ExecInAppResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppResponse.ProtoReflect.Descriptor instead.
 func (*ExecInAppResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExecInAppResponse) GetOutput() []byte {
@@ -1565,7 +767,7 @@ type CreateBusRequest struct {
 
 func (x *CreateBusRequest) Reset() {
 	*x = CreateBusRequest{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[25]
+	mi := &file_argon_v1_app_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +779,7 @@ func (x *CreateBusRequest) String() string {
 func (*CreateBusRequest) ProtoMessage() {}
 
 func (x *CreateBusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[25]
+	mi := &file_argon_v1_app_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +792,7 @@ func (x *CreateBusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBusRequest.ProtoReflect.Descriptor instead.
 func (*CreateBusRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateBusRequest) GetName() string {
@@ -1637,14 +839,14 @@ func (x *CreateBusRequest) GetZone() string {
 
 type CreateBusResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	App           *AppView               `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
+	App           *App                   `protobuf:"bytes,1,opt,name=app,proto3" json:"app,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateBusResponse) Reset() {
 	*x = CreateBusResponse{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[26]
+	mi := &file_argon_v1_app_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +858,7 @@ func (x *CreateBusResponse) String() string {
 func (*CreateBusResponse) ProtoMessage() {}
 
 func (x *CreateBusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[26]
+	mi := &file_argon_v1_app_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,10 +871,10 @@ func (x *CreateBusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBusResponse.ProtoReflect.Descriptor instead.
 func (*CreateBusResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *CreateBusResponse) GetApp() *AppView {
+func (x *CreateBusResponse) GetApp() *App {
 	if x != nil {
 		return x.App
 	}
@@ -1704,7 +906,7 @@ type ExecInAppRequest_Start struct {
 
 func (x *ExecInAppRequest_Start) Reset() {
 	*x = ExecInAppRequest_Start{}
-	mi := &file_argon_v1_app_service_proto_msgTypes[30]
+	mi := &file_argon_v1_app_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +918,7 @@ func (x *ExecInAppRequest_Start) String() string {
 func (*ExecInAppRequest_Start) ProtoMessage() {}
 
 func (x *ExecInAppRequest_Start) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_app_service_proto_msgTypes[30]
+	mi := &file_argon_v1_app_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +931,7 @@ func (x *ExecInAppRequest_Start) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecInAppRequest_Start.ProtoReflect.Descriptor instead.
 func (*ExecInAppRequest_Start) Descriptor() ([]byte, []int) {
-	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{23, 0}
+	return file_argon_v1_app_service_proto_rawDescGZIP(), []int{10, 0}
 }
 
 func (x *ExecInAppRequest_Start) GetName() string {
@@ -1799,89 +1001,28 @@ var File_argon_v1_app_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1aargon/v1/app_service.proto\x12\bargon.v1\x1a\x1eargon/v1/machine_service.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc3\x02\n" +
-	"\aAppView\x12\x1f\n" +
-	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\x123\n" +
-	"\tinstances\x18\x02 \x03(\v2\x15.argon.v1.MachineViewR\tinstances\x12\x18\n" +
-	"\ahealthy\x18\x03 \x01(\rR\ahealthy\x12\x18\n" +
-	"\adesired\x18\x04 \x01(\rR\adesired\x12\x14\n" +
-	"\x05image\x18\x05 \x01(\tR\x05image\x12\x12\n" +
-	"\x04done\x18\x06 \x01(\rR\x04done\x12\x16\n" +
-	"\x06failed\x18\a \x01(\rR\x06failed\x125\n" +
-	"\bnext_run\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\x125\n" +
-	"\x17uses_image_health_check\x18\t \x01(\bR\x14usesImageHealthCheck\"\xf9\x01\n" +
-	"\x10CreateAppRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
-	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x12>\n" +
-	"\x06labels\x18\x03 \x03(\v2&.argon.v1.CreateAppRequest.LabelsEntryR\x06labels\x12/\n" +
-	"\x13deletion_protection\x18\x04 \x01(\bR\x12deletionProtection\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"T\n" +
-	"\x11CreateAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"n\n" +
-	"\x0fListAppsRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"a\n" +
-	"\x10ListAppsResponse\x12%\n" +
-	"\x04apps\x18\x01 \x03(\v2\x11.argon.v1.AppViewR\x04apps\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"#\n" +
-	"\rGetAppRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"5\n" +
-	"\x0eGetAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"%\n" +
-	"\x0fWatchAppRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"7\n" +
-	"\x10WatchAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"\xd1\x02\n" +
-	"\rSetAppRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
-	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\x12;\n" +
-	"\x06labels\x18\x04 \x03(\v2#.argon.v1.SetAppRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\x05 \x03(\tR\fremoveLabels\x124\n" +
-	"\x13deletion_protection\x18\x06 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"Q\n" +
-	"\x0eSetAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"T\n" +
+	"\x1aargon/v1/app_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"T\n" +
 	"\x12RollBackAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\rR\x02to\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\":\n" +
-	"\x13RollBackAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"A\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"6\n" +
+	"\x13RollBackAppResponse\x12\x1f\n" +
+	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\"A\n" +
 	"\x0fStartAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"7\n" +
-	"\x10StartAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"@\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"3\n" +
+	"\x10StartAppResponse\x12\x1f\n" +
+	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\"@\n" +
 	"\x0eStopAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"6\n" +
-	"\x0fStopAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"C\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"2\n" +
+	"\x0fStopAppResponse\x12\x1f\n" +
+	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\"C\n" +
 	"\x11RestartAppRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"9\n" +
-	"\x12RestartAppResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app\"\xa2\x01\n" +
-	"\x10RemoveAppRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\x12'\n" +
-	"\x0faccepted_losses\x18\x04 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
-	"\vaccept_loss\x18\x05 \x01(\bR\n" +
-	"acceptLoss\"6\n" +
-	"\x11RemoveAppResponse\x12!\n" +
-	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\"\xf4\x02\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"5\n" +
+	"\x12RestartAppResponse\x12\x1f\n" +
+	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app\"\xf4\x02\n" +
 	"\x11ReadAppLogRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\rR\binstance\x120\n" +
@@ -1929,21 +1070,11 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"limitBytes\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x12!\n" +
 	"\fmemory_bytes\x18\x05 \x01(\x04R\vmemoryBytes\x12\x12\n" +
-	"\x04zone\x18\x06 \x01(\tR\x04zone\"8\n" +
-	"\x11CreateBusResponse\x12#\n" +
-	"\x03app\x18\x01 \x01(\v2\x11.argon.v1.AppViewR\x03app2\x84\t\n" +
+	"\x04zone\x18\x06 \x01(\tR\x04zone\"4\n" +
+	"\x11CreateBusResponse\x12\x1f\n" +
+	"\x03app\x18\x01 \x01(\v2\r.argon.v1.AppR\x03app2\x84\x05\n" +
 	"\n" +
-	"AppService\x12W\n" +
-	"\tCreateApp\x12\x1a.argon.v1.CreateAppRequest\x1a\x1b.argon.v1.CreateAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x06\x18\x018\x01@\x03\x12T\n" +
-	"\bListApps\x12\x19.argon.v1.ListAppsRequest\x1a\x1a.argon.v1.ListAppsResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x01\x18\x018\x01@\x01\x12N\n" +
-	"\x06GetApp\x12\x17.argon.v1.GetAppRequest\x1a\x18.argon.v1.GetAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x01\x18\x018\x01@\x01\x12V\n" +
-	"\bWatchApp\x12\x19.argon.v1.WatchAppRequest\x1a\x1a.argon.v1.WatchAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x01\x18\x018\x01@\x010\x01\x12N\n" +
-	"\x06SetApp\x12\x17.argon.v1.SetAppRequest\x1a\x18.argon.v1.SetAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\a\x18\x018\x01@\x03\x12]\n" +
+	"AppService\x12]\n" +
 	"\vRollBackApp\x12\x1c.argon.v1.RollBackAppRequest\x1a\x1d.argon.v1.RollBackAppResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\x03app\x10\a\x18\x018\x01@\x03\x12T\n" +
 	"\bStartApp\x12\x19.argon.v1.StartAppRequest\x1a\x1a.argon.v1.StartAppResponse\"\x11\x8a\xb5\x18\r\n" +
@@ -1952,9 +1083,7 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\x03app\x10\x05\x18\x018\x01@\x02\x12Z\n" +
 	"\n" +
 	"RestartApp\x12\x1b.argon.v1.RestartAppRequest\x1a\x1c.argon.v1.RestartAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x05\x18\x018\x01@\x02\x12W\n" +
-	"\tRemoveApp\x12\x1a.argon.v1.RemoveAppRequest\x1a\x1b.argon.v1.RemoveAppResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\b\x18\x018\x01@\x03\x12\\\n" +
+	"\x03app\x10\x05\x18\x018\x01@\x02\x12\\\n" +
 	"\n" +
 	"ReadAppLog\x12\x1b.argon.v1.ReadAppLogRequest\x1a\x1c.argon.v1.ReadAppLogResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\x03app\x10\x02\x18\x018\x01@\x020\x01\x12[\n" +
@@ -1975,98 +1104,57 @@ func file_argon_v1_app_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_app_service_proto_rawDescData
 }
 
-var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_argon_v1_app_service_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_argon_v1_app_service_proto_goTypes = []any{
-	(*AppView)(nil),                // 0: argon.v1.AppView
-	(*CreateAppRequest)(nil),       // 1: argon.v1.CreateAppRequest
-	(*CreateAppResponse)(nil),      // 2: argon.v1.CreateAppResponse
-	(*ListAppsRequest)(nil),        // 3: argon.v1.ListAppsRequest
-	(*ListAppsResponse)(nil),       // 4: argon.v1.ListAppsResponse
-	(*GetAppRequest)(nil),          // 5: argon.v1.GetAppRequest
-	(*GetAppResponse)(nil),         // 6: argon.v1.GetAppResponse
-	(*WatchAppRequest)(nil),        // 7: argon.v1.WatchAppRequest
-	(*WatchAppResponse)(nil),       // 8: argon.v1.WatchAppResponse
-	(*SetAppRequest)(nil),          // 9: argon.v1.SetAppRequest
-	(*SetAppResponse)(nil),         // 10: argon.v1.SetAppResponse
-	(*RollBackAppRequest)(nil),     // 11: argon.v1.RollBackAppRequest
-	(*RollBackAppResponse)(nil),    // 12: argon.v1.RollBackAppResponse
-	(*StartAppRequest)(nil),        // 13: argon.v1.StartAppRequest
-	(*StartAppResponse)(nil),       // 14: argon.v1.StartAppResponse
-	(*StopAppRequest)(nil),         // 15: argon.v1.StopAppRequest
-	(*StopAppResponse)(nil),        // 16: argon.v1.StopAppResponse
-	(*RestartAppRequest)(nil),      // 17: argon.v1.RestartAppRequest
-	(*RestartAppResponse)(nil),     // 18: argon.v1.RestartAppResponse
-	(*RemoveAppRequest)(nil),       // 19: argon.v1.RemoveAppRequest
-	(*RemoveAppResponse)(nil),      // 20: argon.v1.RemoveAppResponse
-	(*ReadAppLogRequest)(nil),      // 21: argon.v1.ReadAppLogRequest
-	(*ReadAppLogResponse)(nil),     // 22: argon.v1.ReadAppLogResponse
-	(*ExecInAppRequest)(nil),       // 23: argon.v1.ExecInAppRequest
-	(*ExecInAppResponse)(nil),      // 24: argon.v1.ExecInAppResponse
-	(*CreateBusRequest)(nil),       // 25: argon.v1.CreateBusRequest
-	(*CreateBusResponse)(nil),      // 26: argon.v1.CreateBusResponse
-	nil,                            // 27: argon.v1.CreateAppRequest.LabelsEntry
-	nil,                            // 28: argon.v1.SetAppRequest.LabelsEntry
-	nil,                            // 29: argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	(*ExecInAppRequest_Start)(nil), // 30: argon.v1.ExecInAppRequest.Start
-	(*App)(nil),                    // 31: argon.v1.App
-	(*MachineView)(nil),            // 32: argon.v1.MachineView
-	(*timestamppb.Timestamp)(nil),  // 33: google.protobuf.Timestamp
-	(*AppSpec)(nil),                // 34: argon.v1.AppSpec
+	(*RollBackAppRequest)(nil),     // 0: argon.v1.RollBackAppRequest
+	(*RollBackAppResponse)(nil),    // 1: argon.v1.RollBackAppResponse
+	(*StartAppRequest)(nil),        // 2: argon.v1.StartAppRequest
+	(*StartAppResponse)(nil),       // 3: argon.v1.StartAppResponse
+	(*StopAppRequest)(nil),         // 4: argon.v1.StopAppRequest
+	(*StopAppResponse)(nil),        // 5: argon.v1.StopAppResponse
+	(*RestartAppRequest)(nil),      // 6: argon.v1.RestartAppRequest
+	(*RestartAppResponse)(nil),     // 7: argon.v1.RestartAppResponse
+	(*ReadAppLogRequest)(nil),      // 8: argon.v1.ReadAppLogRequest
+	(*ReadAppLogResponse)(nil),     // 9: argon.v1.ReadAppLogResponse
+	(*ExecInAppRequest)(nil),       // 10: argon.v1.ExecInAppRequest
+	(*ExecInAppResponse)(nil),      // 11: argon.v1.ExecInAppResponse
+	(*CreateBusRequest)(nil),       // 12: argon.v1.CreateBusRequest
+	(*CreateBusResponse)(nil),      // 13: argon.v1.CreateBusResponse
+	nil,                            // 14: argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	(*ExecInAppRequest_Start)(nil), // 15: argon.v1.ExecInAppRequest.Start
+	(*App)(nil),                    // 16: argon.v1.App
+	(*timestamppb.Timestamp)(nil),  // 17: google.protobuf.Timestamp
 }
 var file_argon_v1_app_service_proto_depIdxs = []int32{
-	31, // 0: argon.v1.AppView.app:type_name -> argon.v1.App
-	32, // 1: argon.v1.AppView.instances:type_name -> argon.v1.MachineView
-	33, // 2: argon.v1.AppView.next_run:type_name -> google.protobuf.Timestamp
-	34, // 3: argon.v1.CreateAppRequest.spec:type_name -> argon.v1.AppSpec
-	27, // 4: argon.v1.CreateAppRequest.labels:type_name -> argon.v1.CreateAppRequest.LabelsEntry
-	0,  // 5: argon.v1.CreateAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 6: argon.v1.ListAppsResponse.apps:type_name -> argon.v1.AppView
-	0,  // 7: argon.v1.GetAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 8: argon.v1.WatchAppResponse.app:type_name -> argon.v1.AppView
-	34, // 9: argon.v1.SetAppRequest.spec:type_name -> argon.v1.AppSpec
-	28, // 10: argon.v1.SetAppRequest.labels:type_name -> argon.v1.SetAppRequest.LabelsEntry
-	0,  // 11: argon.v1.SetAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 12: argon.v1.RollBackAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 13: argon.v1.StartAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 14: argon.v1.StopAppResponse.app:type_name -> argon.v1.AppView
-	0,  // 15: argon.v1.RestartAppResponse.app:type_name -> argon.v1.AppView
-	33, // 16: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
-	29, // 17: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
-	33, // 18: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
-	30, // 19: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
-	0,  // 20: argon.v1.CreateBusResponse.app:type_name -> argon.v1.AppView
-	33, // 21: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
-	1,  // 22: argon.v1.AppService.CreateApp:input_type -> argon.v1.CreateAppRequest
-	3,  // 23: argon.v1.AppService.ListApps:input_type -> argon.v1.ListAppsRequest
-	5,  // 24: argon.v1.AppService.GetApp:input_type -> argon.v1.GetAppRequest
-	7,  // 25: argon.v1.AppService.WatchApp:input_type -> argon.v1.WatchAppRequest
-	9,  // 26: argon.v1.AppService.SetApp:input_type -> argon.v1.SetAppRequest
-	11, // 27: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
-	13, // 28: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
-	15, // 29: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
-	17, // 30: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
-	19, // 31: argon.v1.AppService.RemoveApp:input_type -> argon.v1.RemoveAppRequest
-	21, // 32: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
-	23, // 33: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
-	25, // 34: argon.v1.AppService.CreateBus:input_type -> argon.v1.CreateBusRequest
-	2,  // 35: argon.v1.AppService.CreateApp:output_type -> argon.v1.CreateAppResponse
-	4,  // 36: argon.v1.AppService.ListApps:output_type -> argon.v1.ListAppsResponse
-	6,  // 37: argon.v1.AppService.GetApp:output_type -> argon.v1.GetAppResponse
-	8,  // 38: argon.v1.AppService.WatchApp:output_type -> argon.v1.WatchAppResponse
-	10, // 39: argon.v1.AppService.SetApp:output_type -> argon.v1.SetAppResponse
-	12, // 40: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
-	14, // 41: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
-	16, // 42: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
-	18, // 43: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
-	20, // 44: argon.v1.AppService.RemoveApp:output_type -> argon.v1.RemoveAppResponse
-	22, // 45: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
-	24, // 46: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
-	26, // 47: argon.v1.AppService.CreateBus:output_type -> argon.v1.CreateBusResponse
-	35, // [35:48] is the sub-list for method output_type
-	22, // [22:35] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	16, // 0: argon.v1.RollBackAppResponse.app:type_name -> argon.v1.App
+	16, // 1: argon.v1.StartAppResponse.app:type_name -> argon.v1.App
+	16, // 2: argon.v1.StopAppResponse.app:type_name -> argon.v1.App
+	16, // 3: argon.v1.RestartAppResponse.app:type_name -> argon.v1.App
+	17, // 4: argon.v1.ReadAppLogRequest.since:type_name -> google.protobuf.Timestamp
+	14, // 5: argon.v1.ReadAppLogRequest.instance_since:type_name -> argon.v1.ReadAppLogRequest.InstanceSinceEntry
+	17, // 6: argon.v1.ReadAppLogResponse.time:type_name -> google.protobuf.Timestamp
+	15, // 7: argon.v1.ExecInAppRequest.start:type_name -> argon.v1.ExecInAppRequest.Start
+	16, // 8: argon.v1.CreateBusResponse.app:type_name -> argon.v1.App
+	17, // 9: argon.v1.ReadAppLogRequest.InstanceSinceEntry.value:type_name -> google.protobuf.Timestamp
+	0,  // 10: argon.v1.AppService.RollBackApp:input_type -> argon.v1.RollBackAppRequest
+	2,  // 11: argon.v1.AppService.StartApp:input_type -> argon.v1.StartAppRequest
+	4,  // 12: argon.v1.AppService.StopApp:input_type -> argon.v1.StopAppRequest
+	6,  // 13: argon.v1.AppService.RestartApp:input_type -> argon.v1.RestartAppRequest
+	8,  // 14: argon.v1.AppService.ReadAppLog:input_type -> argon.v1.ReadAppLogRequest
+	10, // 15: argon.v1.AppService.ExecInApp:input_type -> argon.v1.ExecInAppRequest
+	12, // 16: argon.v1.AppService.CreateBus:input_type -> argon.v1.CreateBusRequest
+	1,  // 17: argon.v1.AppService.RollBackApp:output_type -> argon.v1.RollBackAppResponse
+	3,  // 18: argon.v1.AppService.StartApp:output_type -> argon.v1.StartAppResponse
+	5,  // 19: argon.v1.AppService.StopApp:output_type -> argon.v1.StopAppResponse
+	7,  // 20: argon.v1.AppService.RestartApp:output_type -> argon.v1.RestartAppResponse
+	9,  // 21: argon.v1.AppService.ReadAppLog:output_type -> argon.v1.ReadAppLogResponse
+	11, // 22: argon.v1.AppService.ExecInApp:output_type -> argon.v1.ExecInAppResponse
+	13, // 23: argon.v1.AppService.CreateBus:output_type -> argon.v1.CreateBusResponse
+	17, // [17:24] is the sub-list for method output_type
+	10, // [10:17] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_service_proto_init() }
@@ -2074,17 +1162,15 @@ func file_argon_v1_app_service_proto_init() {
 	if File_argon_v1_app_service_proto != nil {
 		return
 	}
-	file_argon_v1_machine_service_proto_init()
-	file_argon_v1_permission_proto_init()
 	file_argon_v1_app_proto_init()
-	file_argon_v1_app_service_proto_msgTypes[9].OneofWrappers = []any{}
+	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_app_service_proto_rawDesc), len(file_argon_v1_app_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

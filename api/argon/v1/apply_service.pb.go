@@ -1381,7 +1381,7 @@ var File_argon_v1_apply_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_apply_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/apply_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\"\xff\x02\n" +
+	"\x1cargon/v1/apply_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\"\xff\x02\n" +
 	"\fManifestFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\acontent\x18\x02 \x01(\fB\x03\x80\x01\x01R\acontent\x12S\n" +
@@ -1613,8 +1613,8 @@ func file_argon_v1_apply_service_proto_init() {
 	if File_argon_v1_apply_service_proto != nil {
 		return
 	}
-	file_argon_v1_app_proto_init()
 	file_argon_v1_image_proto_init()
+	file_argon_v1_machine_proto_init()
 	file_argon_v1_permission_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -175,435 +175,6 @@ func (x *ImportImageResponse) GetImage() *Image {
 	return nil
 }
 
-type ListImagesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	// Return only images that this server stores or is fetching.
-	Server        string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListImagesRequest) Reset() {
-	*x = ListImagesRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListImagesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListImagesRequest) ProtoMessage() {}
-
-func (x *ListImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListImagesRequest.ProtoReflect.Descriptor instead.
-func (*ListImagesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *ListImagesRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListImagesRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListImagesRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-func (x *ListImagesRequest) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-type ListImagesResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Images []*Image               `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListImagesResponse) Reset() {
-	*x = ListImagesResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListImagesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListImagesResponse) ProtoMessage() {}
-
-func (x *ListImagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListImagesResponse.ProtoReflect.Descriptor instead.
-func (*ListImagesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ListImagesResponse) GetImages() []*Image {
-	if x != nil {
-		return x.Images
-	}
-	return nil
-}
-
-func (x *ListImagesResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetImageRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetImageRequest) Reset() {
-	*x = GetImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetImageRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetImageRequest) ProtoMessage() {}
-
-func (x *GetImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetImageRequest.ProtoReflect.Descriptor instead.
-func (*GetImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *GetImageRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetImageResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Image         *Image                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetImageResponse) Reset() {
-	*x = GetImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetImageResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetImageResponse) ProtoMessage() {}
-
-func (x *GetImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetImageResponse.ProtoReflect.Descriptor instead.
-func (*GetImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *GetImageResponse) GetImage() *Image {
-	if x != nil {
-		return x.Image
-	}
-	return nil
-}
-
-type SetImageRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The new replica count, 1 to 3.
-	Replicas uint32 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetImageRequest) Reset() {
-	*x = SetImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetImageRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetImageRequest) ProtoMessage() {}
-
-func (x *SetImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetImageRequest.ProtoReflect.Descriptor instead.
-func (*SetImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *SetImageRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetImageRequest) GetReplicas() uint32 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *SetImageRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type SetImageResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Image         *Image                 `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetImageResponse) Reset() {
-	*x = SetImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetImageResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetImageResponse) ProtoMessage() {}
-
-func (x *SetImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetImageResponse.ProtoReflect.Descriptor instead.
-func (*SetImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *SetImageResponse) GetImage() *Image {
-	if x != nil {
-		return x.Image
-	}
-	return nil
-}
-
-type RemoveImageRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// First flatten the volumes that are based on the image. Until then, the image is kept and marked
-	// as being removed.
-	Flatten bool `protobuf:"varint,2,opt,name=flatten,proto3" json:"flatten,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveImageRequest) Reset() {
-	*x = RemoveImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveImageRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveImageRequest) ProtoMessage() {}
-
-func (x *RemoveImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveImageRequest.ProtoReflect.Descriptor instead.
-func (*RemoveImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *RemoveImageRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveImageRequest) GetFlatten() bool {
-	if x != nil {
-		return x.Flatten
-	}
-	return false
-}
-
-func (x *RemoveImageRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type RemoveImageResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The volumes that the removal is waiting for.
-	WaitsFor      []string `protobuf:"bytes,1,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveImageResponse) Reset() {
-	*x = RemoveImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveImageResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveImageResponse) ProtoMessage() {}
-
-func (x *RemoveImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveImageResponse.ProtoReflect.Descriptor instead.
-func (*RemoveImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *RemoveImageResponse) GetWaitsFor() []string {
-	if x != nil {
-		return x.WaitsFor
-	}
-	return nil
-}
-
 type PullImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of an image in the project, or a reference such as "nginx:1.27".
@@ -615,7 +186,7 @@ type PullImageRequest struct {
 
 func (x *PullImageRequest) Reset() {
 	*x = PullImageRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
+	mi := &file_argon_v1_image_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -627,7 +198,7 @@ func (x *PullImageRequest) String() string {
 func (*PullImageRequest) ProtoMessage() {}
 
 func (x *PullImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[10]
+	mi := &file_argon_v1_image_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -640,7 +211,7 @@ func (x *PullImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullImageRequest.ProtoReflect.Descriptor instead.
 func (*PullImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PullImageRequest) GetReference() string {
@@ -674,7 +245,7 @@ type PullImageResponse struct {
 
 func (x *PullImageResponse) Reset() {
 	*x = PullImageResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[11]
+	mi := &file_argon_v1_image_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +257,7 @@ func (x *PullImageResponse) String() string {
 func (*PullImageResponse) ProtoMessage() {}
 
 func (x *PullImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[11]
+	mi := &file_argon_v1_image_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +270,7 @@ func (x *PullImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullImageResponse.ProtoReflect.Descriptor instead.
 func (*PullImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PullImageResponse) GetPhase() string {
@@ -754,7 +325,7 @@ type PruneImagesRequest struct {
 
 func (x *PruneImagesRequest) Reset() {
 	*x = PruneImagesRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	mi := &file_argon_v1_image_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +337,7 @@ func (x *PruneImagesRequest) String() string {
 func (*PruneImagesRequest) ProtoMessage() {}
 
 func (x *PruneImagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[12]
+	mi := &file_argon_v1_image_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +350,7 @@ func (x *PruneImagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneImagesRequest.ProtoReflect.Descriptor instead.
 func (*PruneImagesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PruneImagesRequest) GetDryRun() bool {
@@ -798,7 +369,7 @@ type PruneImagesResponse struct {
 
 func (x *PruneImagesResponse) Reset() {
 	*x = PruneImagesResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[13]
+	mi := &file_argon_v1_image_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -810,7 +381,7 @@ func (x *PruneImagesResponse) String() string {
 func (*PruneImagesResponse) ProtoMessage() {}
 
 func (x *PruneImagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[13]
+	mi := &file_argon_v1_image_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -823,7 +394,7 @@ func (x *PruneImagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneImagesResponse.ProtoReflect.Descriptor instead.
 func (*PruneImagesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PruneImagesResponse) GetImages() []*Image {
@@ -831,326 +402,6 @@ func (x *PruneImagesResponse) GetImages() []*Image {
 		return x.Images
 	}
 	return nil
-}
-
-type SetRegistryRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The registry's host name, with an optional port.
-	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The user name and the password or access token. Both are empty for anonymous access.
-	Username string `protobuf:"bytes,2,opt,name=username,proto3" json:"username,omitempty"`
-	Password string `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
-	// See Registry.
-	CaPem     string `protobuf:"bytes,4,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	PlainHttp bool   `protobuf:"varint,5,opt,name=plain_http,json=plainHttp,proto3" json:"plain_http,omitempty"`
-	// Store the settings without logging in to the registry first.
-	SkipCheck     bool `protobuf:"varint,6,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetRegistryRequest) Reset() {
-	*x = SetRegistryRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetRegistryRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetRegistryRequest) ProtoMessage() {}
-
-func (x *SetRegistryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetRegistryRequest.ProtoReflect.Descriptor instead.
-func (*SetRegistryRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *SetRegistryRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetRegistryRequest) GetUsername() string {
-	if x != nil {
-		return x.Username
-	}
-	return ""
-}
-
-func (x *SetRegistryRequest) GetPassword() string {
-	if x != nil {
-		return x.Password
-	}
-	return ""
-}
-
-func (x *SetRegistryRequest) GetCaPem() string {
-	if x != nil {
-		return x.CaPem
-	}
-	return ""
-}
-
-func (x *SetRegistryRequest) GetPlainHttp() bool {
-	if x != nil {
-		return x.PlainHttp
-	}
-	return false
-}
-
-func (x *SetRegistryRequest) GetSkipCheck() bool {
-	if x != nil {
-		return x.SkipCheck
-	}
-	return false
-}
-
-type SetRegistryResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Registry      *Registry              `protobuf:"bytes,1,opt,name=registry,proto3" json:"registry,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetRegistryResponse) Reset() {
-	*x = SetRegistryResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetRegistryResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetRegistryResponse) ProtoMessage() {}
-
-func (x *SetRegistryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetRegistryResponse.ProtoReflect.Descriptor instead.
-func (*SetRegistryResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *SetRegistryResponse) GetRegistry() *Registry {
-	if x != nil {
-		return x.Registry
-	}
-	return nil
-}
-
-type ListRegistriesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListRegistriesRequest) Reset() {
-	*x = ListRegistriesRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListRegistriesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListRegistriesRequest) ProtoMessage() {}
-
-func (x *ListRegistriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListRegistriesRequest.ProtoReflect.Descriptor instead.
-func (*ListRegistriesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *ListRegistriesRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListRegistriesRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-type ListRegistriesResponse struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Registries []*Registry            `protobuf:"bytes,1,rep,name=registries,proto3" json:"registries,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListRegistriesResponse) Reset() {
-	*x = ListRegistriesResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListRegistriesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListRegistriesResponse) ProtoMessage() {}
-
-func (x *ListRegistriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListRegistriesResponse.ProtoReflect.Descriptor instead.
-func (*ListRegistriesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *ListRegistriesResponse) GetRegistries() []*Registry {
-	if x != nil {
-		return x.Registries
-	}
-	return nil
-}
-
-func (x *ListRegistriesResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type RemoveRegistryRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The registry's host name, with an optional port.
-	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveRegistryRequest) Reset() {
-	*x = RemoveRegistryRequest{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveRegistryRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveRegistryRequest) ProtoMessage() {}
-
-func (x *RemoveRegistryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveRegistryRequest.ProtoReflect.Descriptor instead.
-func (*RemoveRegistryRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *RemoveRegistryRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type RemoveRegistryResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveRegistryResponse) Reset() {
-	*x = RemoveRegistryResponse{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveRegistryResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveRegistryResponse) ProtoMessage() {}
-
-func (x *RemoveRegistryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveRegistryResponse.ProtoReflect.Descriptor instead.
-func (*RemoveRegistryResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_image_service_proto_rawDescGZIP(), []int{19}
 }
 
 type ImportImageRequest_Header struct {
@@ -1180,7 +431,7 @@ type ImportImageRequest_Header struct {
 
 func (x *ImportImageRequest_Header) Reset() {
 	*x = ImportImageRequest_Header{}
-	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	mi := &file_argon_v1_image_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +443,7 @@ func (x *ImportImageRequest_Header) String() string {
 func (*ImportImageRequest_Header) ProtoMessage() {}
 
 func (x *ImportImageRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_image_service_proto_msgTypes[20]
+	mi := &file_argon_v1_image_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +519,7 @@ var File_argon_v1_image_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\"\xe8\x02\n" +
+	"\x1cargon/v1/image_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xe8\x02\n" +
 	"\x12ImportImageRequest\x12=\n" +
 	"\x06header\x18\x01 \x01(\v2#.argon.v1.ImportImageRequest.HeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x1a\xf4\x01\n" +
@@ -1289,33 +540,7 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12%\n" +
-	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageR\x05image\"\x88\x01\n" +
-	"\x11ListImagesRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\x12\x16\n" +
-	"\x06server\x18\x04 \x01(\tR\x06server\"e\n" +
-	"\x12ListImagesResponse\x12'\n" +
-	"\x06images\x18\x01 \x03(\v2\x0f.argon.v1.ImageR\x06images\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"%\n" +
-	"\x0fGetImageRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"9\n" +
-	"\x10GetImageResponse\x12%\n" +
-	"\x05image\x18\x01 \x01(\v2\x0f.argon.v1.ImageR\x05image\"]\n" +
-	"\x0fSetImageRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"9\n" +
-	"\x10SetImageResponse\x12%\n" +
-	"\x05image\x18\x01 \x01(\v2\x0f.argon.v1.ImageR\x05image\"^\n" +
-	"\x12RemoveImageRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aflatten\x18\x02 \x01(\bR\aflatten\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"2\n" +
-	"\x13RemoveImageResponse\x12\x1b\n" +
-	"\twaits_for\x18\x01 \x03(\tR\bwaitsFor\"_\n" +
+	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageR\x05image\"_\n" +
 	"\x10PullImageRequest\x12!\n" +
 	"\treference\x18\x01 \x01(\tB\x03\x80\x01\x01R\treference\x12(\n" +
 	"\x04pull\x18\x02 \x01(\x0e2\x14.argon.v1.PullPolicyR\x04pull\"\xc8\x01\n" +
@@ -1331,52 +556,14 @@ const file_argon_v1_image_service_proto_rawDesc = "" +
 	"\x12PruneImagesRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\">\n" +
 	"\x13PruneImagesResponse\x12'\n" +
-	"\x06images\x18\x01 \x03(\v2\x0f.argon.v1.ImageR\x06images\"\xba\x01\n" +
-	"\x12SetRegistryRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\busername\x18\x02 \x01(\tR\busername\x12\x1f\n" +
-	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\x12\x15\n" +
-	"\x06ca_pem\x18\x04 \x01(\tR\x05caPem\x12\x1d\n" +
-	"\n" +
-	"plain_http\x18\x05 \x01(\bR\tplainHttp\x12\x1d\n" +
-	"\n" +
-	"skip_check\x18\x06 \x01(\bR\tskipCheck\"E\n" +
-	"\x13SetRegistryResponse\x12.\n" +
-	"\bregistry\x18\x01 \x01(\v2\x12.argon.v1.RegistryR\bregistry\"S\n" +
-	"\x15ListRegistriesRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\"t\n" +
-	"\x16ListRegistriesResponse\x122\n" +
-	"\n" +
-	"registries\x18\x01 \x03(\v2\x12.argon.v1.RegistryR\n" +
-	"registries\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"+\n" +
-	"\x15RemoveRegistryRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16RemoveRegistryResponse2\xde\a\n" +
+	"\x06images\x18\x01 \x03(\v2\x0f.argon.v1.ImageR\x06images2\xb1\x02\n" +
 	"\fImageService\x12c\n" +
 	"\vImportImage\x12\x1c.argon.v1.ImportImageRequest\x1a\x1d.argon.v1.ImportImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\x06\x18\x018\x01@\x03(\x010\x01\x12\\\n" +
-	"\n" +
-	"ListImages\x12\x1b.argon.v1.ListImagesRequest\x1a\x1c.argon.v1.ListImagesResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\x01\x18\x018\x01@\x01\x12V\n" +
-	"\bGetImage\x12\x19.argon.v1.GetImageRequest\x1a\x1a.argon.v1.GetImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\x01\x18\x018\x01@\x01\x12V\n" +
-	"\bSetImage\x12\x19.argon.v1.SetImageRequest\x1a\x1a.argon.v1.SetImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\a\x18\x018\x01@\x03\x12_\n" +
-	"\vRemoveImage\x12\x1c.argon.v1.RemoveImageRequest\x1a\x1d.argon.v1.RemoveImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\b\x18\x018\x01@\x03\x12[\n" +
+	"\x05image\x10\x06\x18\x018\x01@\x03(\x010\x01\x12[\n" +
 	"\tPullImage\x12\x1a.argon.v1.PullImageRequest\x1a\x1b.argon.v1.PullImageResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05image\x10\x06\x18\x018\x01@\x030\x01\x12_\n" +
 	"\vPruneImages\x12\x1c.argon.v1.PruneImagesRequest\x1a\x1d.argon.v1.PruneImagesResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05image\x10\b\x18\x018\x01@\x03\x12b\n" +
-	"\vSetRegistry\x12\x1c.argon.v1.SetRegistryRequest\x1a\x1d.argon.v1.SetRegistryResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bregistry\x10\a\x18\x018\x01@\x03\x12k\n" +
-	"\x0eListRegistries\x12\x1f.argon.v1.ListRegistriesRequest\x1a .argon.v1.ListRegistriesResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bregistry\x10\x01\x18\x018\x01@\x01\x12k\n" +
-	"\x0eRemoveRegistry\x12\x1f.argon.v1.RemoveRegistryRequest\x1a .argon.v1.RemoveRegistryResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\bregistry\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x05image\x10\b\x18\x018\x01@\x03B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_image_service_proto_rawDescOnce sync.Once
@@ -1390,71 +577,37 @@ func file_argon_v1_image_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_image_service_proto_rawDescData
 }
 
-var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_argon_v1_image_service_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_argon_v1_image_service_proto_goTypes = []any{
 	(*ImportImageRequest)(nil),        // 0: argon.v1.ImportImageRequest
 	(*ImportImageResponse)(nil),       // 1: argon.v1.ImportImageResponse
-	(*ListImagesRequest)(nil),         // 2: argon.v1.ListImagesRequest
-	(*ListImagesResponse)(nil),        // 3: argon.v1.ListImagesResponse
-	(*GetImageRequest)(nil),           // 4: argon.v1.GetImageRequest
-	(*GetImageResponse)(nil),          // 5: argon.v1.GetImageResponse
-	(*SetImageRequest)(nil),           // 6: argon.v1.SetImageRequest
-	(*SetImageResponse)(nil),          // 7: argon.v1.SetImageResponse
-	(*RemoveImageRequest)(nil),        // 8: argon.v1.RemoveImageRequest
-	(*RemoveImageResponse)(nil),       // 9: argon.v1.RemoveImageResponse
-	(*PullImageRequest)(nil),          // 10: argon.v1.PullImageRequest
-	(*PullImageResponse)(nil),         // 11: argon.v1.PullImageResponse
-	(*PruneImagesRequest)(nil),        // 12: argon.v1.PruneImagesRequest
-	(*PruneImagesResponse)(nil),       // 13: argon.v1.PruneImagesResponse
-	(*SetRegistryRequest)(nil),        // 14: argon.v1.SetRegistryRequest
-	(*SetRegistryResponse)(nil),       // 15: argon.v1.SetRegistryResponse
-	(*ListRegistriesRequest)(nil),     // 16: argon.v1.ListRegistriesRequest
-	(*ListRegistriesResponse)(nil),    // 17: argon.v1.ListRegistriesResponse
-	(*RemoveRegistryRequest)(nil),     // 18: argon.v1.RemoveRegistryRequest
-	(*RemoveRegistryResponse)(nil),    // 19: argon.v1.RemoveRegistryResponse
-	(*ImportImageRequest_Header)(nil), // 20: argon.v1.ImportImageRequest.Header
-	(*Image)(nil),                     // 21: argon.v1.Image
-	(PullPolicy)(0),                   // 22: argon.v1.PullPolicy
-	(*Registry)(nil),                  // 23: argon.v1.Registry
-	(Architecture)(0),                 // 24: argon.v1.Architecture
+	(*PullImageRequest)(nil),          // 2: argon.v1.PullImageRequest
+	(*PullImageResponse)(nil),         // 3: argon.v1.PullImageResponse
+	(*PruneImagesRequest)(nil),        // 4: argon.v1.PruneImagesRequest
+	(*PruneImagesResponse)(nil),       // 5: argon.v1.PruneImagesResponse
+	(*ImportImageRequest_Header)(nil), // 6: argon.v1.ImportImageRequest.Header
+	(*Image)(nil),                     // 7: argon.v1.Image
+	(PullPolicy)(0),                   // 8: argon.v1.PullPolicy
+	(Architecture)(0),                 // 9: argon.v1.Architecture
 }
 var file_argon_v1_image_service_proto_depIdxs = []int32{
-	20, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
-	21, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
-	21, // 2: argon.v1.ListImagesResponse.images:type_name -> argon.v1.Image
-	21, // 3: argon.v1.GetImageResponse.image:type_name -> argon.v1.Image
-	21, // 4: argon.v1.SetImageResponse.image:type_name -> argon.v1.Image
-	22, // 5: argon.v1.PullImageRequest.pull:type_name -> argon.v1.PullPolicy
-	21, // 6: argon.v1.PullImageResponse.image:type_name -> argon.v1.Image
-	21, // 7: argon.v1.PruneImagesResponse.images:type_name -> argon.v1.Image
-	23, // 8: argon.v1.SetRegistryResponse.registry:type_name -> argon.v1.Registry
-	23, // 9: argon.v1.ListRegistriesResponse.registries:type_name -> argon.v1.Registry
-	24, // 10: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
-	0,  // 11: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
-	2,  // 12: argon.v1.ImageService.ListImages:input_type -> argon.v1.ListImagesRequest
-	4,  // 13: argon.v1.ImageService.GetImage:input_type -> argon.v1.GetImageRequest
-	6,  // 14: argon.v1.ImageService.SetImage:input_type -> argon.v1.SetImageRequest
-	8,  // 15: argon.v1.ImageService.RemoveImage:input_type -> argon.v1.RemoveImageRequest
-	10, // 16: argon.v1.ImageService.PullImage:input_type -> argon.v1.PullImageRequest
-	12, // 17: argon.v1.ImageService.PruneImages:input_type -> argon.v1.PruneImagesRequest
-	14, // 18: argon.v1.ImageService.SetRegistry:input_type -> argon.v1.SetRegistryRequest
-	16, // 19: argon.v1.ImageService.ListRegistries:input_type -> argon.v1.ListRegistriesRequest
-	18, // 20: argon.v1.ImageService.RemoveRegistry:input_type -> argon.v1.RemoveRegistryRequest
-	1,  // 21: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
-	3,  // 22: argon.v1.ImageService.ListImages:output_type -> argon.v1.ListImagesResponse
-	5,  // 23: argon.v1.ImageService.GetImage:output_type -> argon.v1.GetImageResponse
-	7,  // 24: argon.v1.ImageService.SetImage:output_type -> argon.v1.SetImageResponse
-	9,  // 25: argon.v1.ImageService.RemoveImage:output_type -> argon.v1.RemoveImageResponse
-	11, // 26: argon.v1.ImageService.PullImage:output_type -> argon.v1.PullImageResponse
-	13, // 27: argon.v1.ImageService.PruneImages:output_type -> argon.v1.PruneImagesResponse
-	15, // 28: argon.v1.ImageService.SetRegistry:output_type -> argon.v1.SetRegistryResponse
-	17, // 29: argon.v1.ImageService.ListRegistries:output_type -> argon.v1.ListRegistriesResponse
-	19, // 30: argon.v1.ImageService.RemoveRegistry:output_type -> argon.v1.RemoveRegistryResponse
-	21, // [21:31] is the sub-list for method output_type
-	11, // [11:21] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	6, // 0: argon.v1.ImportImageRequest.header:type_name -> argon.v1.ImportImageRequest.Header
+	7, // 1: argon.v1.ImportImageResponse.image:type_name -> argon.v1.Image
+	8, // 2: argon.v1.PullImageRequest.pull:type_name -> argon.v1.PullPolicy
+	7, // 3: argon.v1.PullImageResponse.image:type_name -> argon.v1.Image
+	7, // 4: argon.v1.PruneImagesResponse.images:type_name -> argon.v1.Image
+	9, // 5: argon.v1.ImportImageRequest.Header.architecture:type_name -> argon.v1.Architecture
+	0, // 6: argon.v1.ImageService.ImportImage:input_type -> argon.v1.ImportImageRequest
+	2, // 7: argon.v1.ImageService.PullImage:input_type -> argon.v1.PullImageRequest
+	4, // 8: argon.v1.ImageService.PruneImages:input_type -> argon.v1.PruneImagesRequest
+	1, // 9: argon.v1.ImageService.ImportImage:output_type -> argon.v1.ImportImageResponse
+	3, // 10: argon.v1.ImageService.PullImage:output_type -> argon.v1.PullImageResponse
+	5, // 11: argon.v1.ImageService.PruneImages:output_type -> argon.v1.PruneImagesResponse
+	9, // [9:12] is the sub-list for method output_type
+	6, // [6:9] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_service_proto_init() }
@@ -1464,7 +617,6 @@ func file_argon_v1_image_service_proto_init() {
 	}
 	file_argon_v1_image_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_image_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*ImportImageRequest_Header_)(nil),
@@ -1476,7 +628,7 @@ func file_argon_v1_image_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_image_service_proto_rawDesc), len(file_argon_v1_image_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -12,7 +12,6 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
-	fieldmaskpb "google.golang.org/protobuf/types/known/fieldmaskpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -89,652 +88,6 @@ func (DefinitionFormat) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{0}
 }
 
-type MachineView struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Machine     *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	ServerName  string                 `protobuf:"bytes,2,opt,name=server_name,json=serverName,proto3" json:"server_name,omitempty"`
-	VolumeNames []string               `protobuf:"bytes,3,rep,name=volume_names,json=volumeNames,proto3" json:"volume_names,omitempty"`
-	// Human-readable descriptions of the current activity on the machine's disks, one line each.
-	Activity []string `protobuf:"bytes,4,rep,name=activity,proto3" json:"activity,omitempty"`
-	// The changes that take effect at the next start, one line each.
-	PendingRestart []string `protobuf:"bytes,5,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
-	// The published ports that some servers cannot open, with the reason, one line each.
-	ClosedPorts []string `protobuf:"bytes,6,rep,name=closed_ports,json=closedPorts,proto3" json:"closed_ports,omitempty"`
-	// The hot-plug and unplug operations in progress, one line each.
-	PendingHotplug []string `protobuf:"bytes,7,rep,name=pending_hotplug,json=pendingHotplug,proto3" json:"pending_hotplug,omitempty"`
-	// The network name of each interface, in order. Empty for an interface that is in no network.
-	NetworkNames []string `protobuf:"bytes,8,rep,name=network_names,json=networkNames,proto3" json:"network_names,omitempty"`
-	// The CPU usage as a percentage of one CPU, averaged over several minutes. Unset if unknown.
-	CpuPercent *uint32 `protobuf:"varint,9,opt,name=cpu_percent,json=cpuPercent,proto3,oneof" json:"cpu_percent,omitempty"`
-	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,10,rep,name=hints,proto3" json:"hints,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *MachineView) Reset() {
-	*x = MachineView{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MachineView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MachineView) ProtoMessage() {}
-
-func (x *MachineView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MachineView.ProtoReflect.Descriptor instead.
-func (*MachineView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *MachineView) GetMachine() *Machine {
-	if x != nil {
-		return x.Machine
-	}
-	return nil
-}
-
-func (x *MachineView) GetServerName() string {
-	if x != nil {
-		return x.ServerName
-	}
-	return ""
-}
-
-func (x *MachineView) GetVolumeNames() []string {
-	if x != nil {
-		return x.VolumeNames
-	}
-	return nil
-}
-
-func (x *MachineView) GetActivity() []string {
-	if x != nil {
-		return x.Activity
-	}
-	return nil
-}
-
-func (x *MachineView) GetPendingRestart() []string {
-	if x != nil {
-		return x.PendingRestart
-	}
-	return nil
-}
-
-func (x *MachineView) GetClosedPorts() []string {
-	if x != nil {
-		return x.ClosedPorts
-	}
-	return nil
-}
-
-func (x *MachineView) GetPendingHotplug() []string {
-	if x != nil {
-		return x.PendingHotplug
-	}
-	return nil
-}
-
-func (x *MachineView) GetNetworkNames() []string {
-	if x != nil {
-		return x.NetworkNames
-	}
-	return nil
-}
-
-func (x *MachineView) GetCpuPercent() uint32 {
-	if x != nil && x.CpuPercent != nil {
-		return *x.CpuPercent
-	}
-	return 0
-}
-
-func (x *MachineView) GetHints() []*Hint {
-	if x != nil {
-		return x.Hints
-	}
-	return nil
-}
-
-type CreateMachineRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The first volume is the boot disk, unless a boot disk is created from the fields below.
-	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The image to create a boot disk from.
-	Image string `protobuf:"bytes,3,opt,name=image,proto3" json:"image,omitempty"`
-	// The size and replica count of the new boot disk. The size defaults to that of the image, and
-	// the replica count to 2.
-	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
-	Replicas  uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// Do not start the machine.
-	Stopped bool `protobuf:"varint,6,opt,name=stopped,proto3" json:"stopped,omitempty"`
-	// The server for the first start. If empty, the cluster chooses.
-	On     string            `protobuf:"bytes,7,opt,name=on,proto3" json:"on,omitempty"`
-	Labels map[string]string `protobuf:"bytes,8,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The volumes that spec.container mounts. Missing volumes are created.
-	Volumes []*AppVolume `protobuf:"bytes,9,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// The image to insert in the CD drive. An empty boot disk is created if the request sets both the
-	// cd and disk_bytes fields and leaves the image field empty.
-	Cd string `protobuf:"bytes,10,opt,name=cd,proto3" json:"cd,omitempty"`
-	// Like cd, for the floppy drive.
-	Floppy string `protobuf:"bytes,11,opt,name=floppy,proto3" json:"floppy,omitempty"`
-	// Placement constraints for the disks created with the machine.
-	Storage *Storage `protobuf:"bytes,12,opt,name=storage,proto3" json:"storage,omitempty"`
-	// See Meta.deletion_protection.
-	DeletionProtection bool `protobuf:"varint,13,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *CreateMachineRequest) Reset() {
-	*x = CreateMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateMachineRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateMachineRequest) ProtoMessage() {}
-
-func (x *CreateMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateMachineRequest.ProtoReflect.Descriptor instead.
-func (*CreateMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *CreateMachineRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateMachineRequest) GetSpec() *MachineSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateMachineRequest) GetImage() string {
-	if x != nil {
-		return x.Image
-	}
-	return ""
-}
-
-func (x *CreateMachineRequest) GetDiskBytes() uint64 {
-	if x != nil {
-		return x.DiskBytes
-	}
-	return 0
-}
-
-func (x *CreateMachineRequest) GetReplicas() uint32 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *CreateMachineRequest) GetStopped() bool {
-	if x != nil {
-		return x.Stopped
-	}
-	return false
-}
-
-func (x *CreateMachineRequest) GetOn() string {
-	if x != nil {
-		return x.On
-	}
-	return ""
-}
-
-func (x *CreateMachineRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *CreateMachineRequest) GetVolumes() []*AppVolume {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *CreateMachineRequest) GetCd() string {
-	if x != nil {
-		return x.Cd
-	}
-	return ""
-}
-
-func (x *CreateMachineRequest) GetFloppy() string {
-	if x != nil {
-		return x.Floppy
-	}
-	return ""
-}
-
-func (x *CreateMachineRequest) GetStorage() *Storage {
-	if x != nil {
-		return x.Storage
-	}
-	return nil
-}
-
-func (x *CreateMachineRequest) GetDeletionProtection() bool {
-	if x != nil {
-		return x.DeletionProtection
-	}
-	return false
-}
-
-type CreateMachineResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateMachineResponse) Reset() {
-	*x = CreateMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateMachineResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateMachineResponse) ProtoMessage() {}
-
-func (x *CreateMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateMachineResponse.ProtoReflect.Descriptor instead.
-func (*CreateMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateMachineResponse) GetMachine() *MachineView {
-	if x != nil {
-		return x.Machine
-	}
-	return nil
-}
-
-func (x *CreateMachineResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
-type ListMachinesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	// Return only machines assigned to this server.
-	Server string `protobuf:"bytes,4,opt,name=server,proto3" json:"server,omitempty"`
-	// Return only machines in one of these states.
-	States []MachineState `protobuf:"varint,5,rep,packed,name=states,proto3,enum=argon.v1.MachineState" json:"states,omitempty"`
-	// Return only machines that have all of these labels.
-	Labels        map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListMachinesRequest) Reset() {
-	*x = ListMachinesRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListMachinesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListMachinesRequest) ProtoMessage() {}
-
-func (x *ListMachinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListMachinesRequest.ProtoReflect.Descriptor instead.
-func (*ListMachinesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *ListMachinesRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListMachinesRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListMachinesRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-func (x *ListMachinesRequest) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-func (x *ListMachinesRequest) GetStates() []MachineState {
-	if x != nil {
-		return x.States
-	}
-	return nil
-}
-
-func (x *ListMachinesRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-type ListMachinesResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Machines []*MachineView         `protobuf:"bytes,1,rep,name=machines,proto3" json:"machines,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListMachinesResponse) Reset() {
-	*x = ListMachinesResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListMachinesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListMachinesResponse) ProtoMessage() {}
-
-func (x *ListMachinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListMachinesResponse.ProtoReflect.Descriptor instead.
-func (*ListMachinesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *ListMachinesResponse) GetMachines() []*MachineView {
-	if x != nil {
-		return x.Machines
-	}
-	return nil
-}
-
-func (x *ListMachinesResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetMachineRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetMachineRequest) Reset() {
-	*x = GetMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetMachineRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetMachineRequest) ProtoMessage() {}
-
-func (x *GetMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetMachineRequest.ProtoReflect.Descriptor instead.
-func (*GetMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *GetMachineRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetMachineResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetMachineResponse) Reset() {
-	*x = GetMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetMachineResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetMachineResponse) ProtoMessage() {}
-
-func (x *GetMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetMachineResponse.ProtoReflect.Descriptor instead.
-func (*GetMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GetMachineResponse) GetMachine() *MachineView {
-	if x != nil {
-		return x.Machine
-	}
-	return nil
-}
-
-type WatchMachineRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchMachineRequest) Reset() {
-	*x = WatchMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchMachineRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchMachineRequest) ProtoMessage() {}
-
-func (x *WatchMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchMachineRequest.ProtoReflect.Descriptor instead.
-func (*WatchMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *WatchMachineRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type WatchMachineResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchMachineResponse) Reset() {
-	*x = WatchMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchMachineResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchMachineResponse) ProtoMessage() {}
-
-func (x *WatchMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchMachineResponse.ProtoReflect.Descriptor instead.
-func (*WatchMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *WatchMachineResponse) GetMachine() *MachineView {
-	if x != nil {
-		return x.Machine
-	}
-	return nil
-}
-
 type StartMachineRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -749,7 +102,7 @@ type StartMachineRequest struct {
 
 func (x *StartMachineRequest) Reset() {
 	*x = StartMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +114,7 @@ func (x *StartMachineRequest) String() string {
 func (*StartMachineRequest) ProtoMessage() {}
 
 func (x *StartMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +127,7 @@ func (x *StartMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMachineRequest.ProtoReflect.Descriptor instead.
 func (*StartMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *StartMachineRequest) GetName() string {
@@ -800,14 +153,14 @@ func (x *StartMachineRequest) GetBootOnce() BootFrom {
 
 type StartMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StartMachineResponse) Reset() {
 	*x = StartMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +172,7 @@ func (x *StartMachineResponse) String() string {
 func (*StartMachineResponse) ProtoMessage() {}
 
 func (x *StartMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,10 +185,10 @@ func (x *StartMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMachineResponse.ProtoReflect.Descriptor instead.
 func (*StartMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *StartMachineResponse) GetMachine() *MachineView {
+func (x *StartMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -855,7 +208,7 @@ type StopMachineRequest struct {
 
 func (x *StopMachineRequest) Reset() {
 	*x = StopMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +220,7 @@ func (x *StopMachineRequest) String() string {
 func (*StopMachineRequest) ProtoMessage() {}
 
 func (x *StopMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +233,7 @@ func (x *StopMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopMachineRequest.ProtoReflect.Descriptor instead.
 func (*StopMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *StopMachineRequest) GetName() string {
@@ -906,14 +259,14 @@ func (x *StopMachineRequest) GetRevision() int64 {
 
 type StopMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StopMachineResponse) Reset() {
 	*x = StopMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +278,7 @@ func (x *StopMachineResponse) String() string {
 func (*StopMachineResponse) ProtoMessage() {}
 
 func (x *StopMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,149 +291,12 @@ func (x *StopMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopMachineResponse.ProtoReflect.Descriptor instead.
 func (*StopMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *StopMachineResponse) GetMachine() *MachineView {
+func (x *StopMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
-	}
-	return nil
-}
-
-type RemoveMachineRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Stop the machine if it is running.
-	Force bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
-	// Keep the machine's disks.
-	KeepVolumes bool `protobuf:"varint,3,opt,name=keep_volumes,json=keepVolumes,proto3" json:"keep_volumes,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The data losses that the caller accepts. If the removal would destroy anything that is not
-	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
-	// entries to add.
-	AcceptedLosses []string `protobuf:"bytes,5,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
-	// Accept all losses without listing them. This does not override deletion protection.
-	AcceptLoss    bool `protobuf:"varint,6,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveMachineRequest) Reset() {
-	*x = RemoveMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveMachineRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveMachineRequest) ProtoMessage() {}
-
-func (x *RemoveMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveMachineRequest.ProtoReflect.Descriptor instead.
-func (*RemoveMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *RemoveMachineRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveMachineRequest) GetForce() bool {
-	if x != nil {
-		return x.Force
-	}
-	return false
-}
-
-func (x *RemoveMachineRequest) GetKeepVolumes() bool {
-	if x != nil {
-		return x.KeepVolumes
-	}
-	return false
-}
-
-func (x *RemoveMachineRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RemoveMachineRequest) GetAcceptedLosses() []string {
-	if x != nil {
-		return x.AcceptedLosses
-	}
-	return nil
-}
-
-func (x *RemoveMachineRequest) GetAcceptLoss() bool {
-	if x != nil {
-		return x.AcceptLoss
-	}
-	return false
-}
-
-type RemoveMachineResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The disks that were not created with the machine and are kept.
-	KeptVolumes   []string `protobuf:"bytes,1,rep,name=kept_volumes,json=keptVolumes,proto3" json:"kept_volumes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveMachineResponse) Reset() {
-	*x = RemoveMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveMachineResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveMachineResponse) ProtoMessage() {}
-
-func (x *RemoveMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveMachineResponse.ProtoReflect.Descriptor instead.
-func (*RemoveMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *RemoveMachineResponse) GetKeptVolumes() []string {
-	if x != nil {
-		return x.KeptVolumes
 	}
 	return nil
 }
@@ -1094,7 +310,7 @@ type PauseMachineRequest struct {
 
 func (x *PauseMachineRequest) Reset() {
 	*x = PauseMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +322,7 @@ func (x *PauseMachineRequest) String() string {
 func (*PauseMachineRequest) ProtoMessage() {}
 
 func (x *PauseMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +335,7 @@ func (x *PauseMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseMachineRequest.ProtoReflect.Descriptor instead.
 func (*PauseMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PauseMachineRequest) GetName() string {
@@ -1131,14 +347,14 @@ func (x *PauseMachineRequest) GetName() string {
 
 type PauseMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PauseMachineResponse) Reset() {
 	*x = PauseMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +366,7 @@ func (x *PauseMachineResponse) String() string {
 func (*PauseMachineResponse) ProtoMessage() {}
 
 func (x *PauseMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,10 +379,10 @@ func (x *PauseMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseMachineResponse.ProtoReflect.Descriptor instead.
 func (*PauseMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *PauseMachineResponse) GetMachine() *MachineView {
+func (x *PauseMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -1182,7 +398,7 @@ type UnpauseMachineRequest struct {
 
 func (x *UnpauseMachineRequest) Reset() {
 	*x = UnpauseMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +410,7 @@ func (x *UnpauseMachineRequest) String() string {
 func (*UnpauseMachineRequest) ProtoMessage() {}
 
 func (x *UnpauseMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +423,7 @@ func (x *UnpauseMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseMachineRequest.ProtoReflect.Descriptor instead.
 func (*UnpauseMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UnpauseMachineRequest) GetName() string {
@@ -1219,14 +435,14 @@ func (x *UnpauseMachineRequest) GetName() string {
 
 type UnpauseMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UnpauseMachineResponse) Reset() {
 	*x = UnpauseMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +454,7 @@ func (x *UnpauseMachineResponse) String() string {
 func (*UnpauseMachineResponse) ProtoMessage() {}
 
 func (x *UnpauseMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,10 +467,10 @@ func (x *UnpauseMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnpauseMachineResponse.ProtoReflect.Descriptor instead.
 func (*UnpauseMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *UnpauseMachineResponse) GetMachine() *MachineView {
+func (x *UnpauseMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -1270,7 +486,7 @@ type ResetMachineRequest struct {
 
 func (x *ResetMachineRequest) Reset() {
 	*x = ResetMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +498,7 @@ func (x *ResetMachineRequest) String() string {
 func (*ResetMachineRequest) ProtoMessage() {}
 
 func (x *ResetMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +511,7 @@ func (x *ResetMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetMachineRequest.ProtoReflect.Descriptor instead.
 func (*ResetMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResetMachineRequest) GetName() string {
@@ -1307,14 +523,14 @@ func (x *ResetMachineRequest) GetName() string {
 
 type ResetMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResetMachineResponse) Reset() {
 	*x = ResetMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +542,7 @@ func (x *ResetMachineResponse) String() string {
 func (*ResetMachineResponse) ProtoMessage() {}
 
 func (x *ResetMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,10 +555,10 @@ func (x *ResetMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResetMachineResponse.ProtoReflect.Descriptor instead.
 func (*ResetMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *ResetMachineResponse) GetMachine() *MachineView {
+func (x *ResetMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -1363,7 +579,7 @@ type RestartMachineRequest struct {
 
 func (x *RestartMachineRequest) Reset() {
 	*x = RestartMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +591,7 @@ func (x *RestartMachineRequest) String() string {
 func (*RestartMachineRequest) ProtoMessage() {}
 
 func (x *RestartMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +604,7 @@ func (x *RestartMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMachineRequest.ProtoReflect.Descriptor instead.
 func (*RestartMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestartMachineRequest) GetName() string {
@@ -1414,14 +630,14 @@ func (x *RestartMachineRequest) GetRevision() int64 {
 
 type RestartMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestartMachineResponse) Reset() {
 	*x = RestartMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +649,7 @@ func (x *RestartMachineResponse) String() string {
 func (*RestartMachineResponse) ProtoMessage() {}
 
 func (x *RestartMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,10 +662,10 @@ func (x *RestartMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMachineResponse.ProtoReflect.Descriptor instead.
 func (*RestartMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *RestartMachineResponse) GetMachine() *MachineView {
+func (x *RestartMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -1472,7 +688,7 @@ type CopyMachineRequest struct {
 
 func (x *CopyMachineRequest) Reset() {
 	*x = CopyMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +700,7 @@ func (x *CopyMachineRequest) String() string {
 func (*CopyMachineRequest) ProtoMessage() {}
 
 func (x *CopyMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +713,7 @@ func (x *CopyMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyMachineRequest.ProtoReflect.Descriptor instead.
 func (*CopyMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CopyMachineRequest) GetName() string {
@@ -1530,7 +746,7 @@ func (x *CopyMachineRequest) GetStopped() bool {
 
 type CopyMachineResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Machine *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// What the new machine shares with the source, one line each.
 	Notes []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	// Remedies for the problems that this message describes.
@@ -1541,7 +757,7 @@ type CopyMachineResponse struct {
 
 func (x *CopyMachineResponse) Reset() {
 	*x = CopyMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +769,7 @@ func (x *CopyMachineResponse) String() string {
 func (*CopyMachineResponse) ProtoMessage() {}
 
 func (x *CopyMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,10 +782,10 @@ func (x *CopyMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyMachineResponse.ProtoReflect.Descriptor instead.
 func (*CopyMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *CopyMachineResponse) GetMachine() *MachineView {
+func (x *CopyMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -1590,307 +806,6 @@ func (x *CopyMachineResponse) GetHints() []*Hint {
 	return nil
 }
 
-type SetMachineRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The new values of the fields that update_mask names, such as "cpus" or "limits.disk_iops". Other
-	// fields are unchanged.
-	Spec *MachineSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The fields of spec to update. volume_ids takes the names of all disks in their order, and keeps the
-	// media that it does not list. To change cloud-init data, call SetCloudInit.
-	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,3,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
-	// The new name. The machine's volumes keep their names.
-	NewName string `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
-	// The ports to publish, and the cluster ports to unpublish.
-	Publish   []*PublishedPort `protobuf:"bytes,5,rep,name=publish,proto3" json:"publish,omitempty"`
-	Unpublish []uint32         `protobuf:"varint,6,rep,packed,name=unpublish,proto3" json:"unpublish,omitempty"`
-	// The names of the volumes to attach and to detach.
-	Attach []string `protobuf:"bytes,7,rep,name=attach,proto3" json:"attach,omitempty"`
-	Detach []string `protobuf:"bytes,8,rep,name=detach,proto3" json:"detach,omitempty"`
-	// The new boot disk. The machine must be stopped.
-	Boot string `protobuf:"bytes,9,opt,name=boot,proto3" json:"boot,omitempty"`
-	// Labels to set and to remove.
-	Labels       map[string]string `protobuf:"bytes,10,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels []string          `protobuf:"bytes,11,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,12,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The network interfaces to add to the machine, and the names of the networks to remove the
-	// machine from. The name "user" selects an interface that uses user-mode networking and so
-	// belongs to no network. If a request both joins and leaves the same network, the existing
-	// interface is kept and gets a new address.
-	JoinNetworks  []*NetworkInterface `protobuf:"bytes,13,rep,name=join_networks,json=joinNetworks,proto3" json:"join_networks,omitempty"`
-	LeaveNetworks []string            `protobuf:"bytes,14,rep,name=leave_networks,json=leaveNetworks,proto3" json:"leave_networks,omitempty"`
-	// Like unpublish, for UDP ports.
-	UnpublishUdp []uint32 `protobuf:"varint,15,rep,packed,name=unpublish_udp,json=unpublishUdp,proto3" json:"unpublish_udp,omitempty"`
-	// The image to insert in the CD drive, replacing the current one.
-	InsertCd string `protobuf:"bytes,16,opt,name=insert_cd,json=insertCd,proto3" json:"insert_cd,omitempty"`
-	// Eject the CD.
-	EjectCd bool `protobuf:"varint,17,opt,name=eject_cd,json=ejectCd,proto3" json:"eject_cd,omitempty"`
-	// Like insert_cd and eject_cd, for the floppy drive.
-	InsertFloppy string `protobuf:"bytes,18,opt,name=insert_floppy,json=insertFloppy,proto3" json:"insert_floppy,omitempty"`
-	EjectFloppy  bool   `protobuf:"varint,19,opt,name=eject_floppy,json=ejectFloppy,proto3" json:"eject_floppy,omitempty"`
-	// The new replica count, from 1 to 3. It applies to the machine's checkpoints and to the volumes
-	// that were created with the machine. Volumes that were created separately are not affected. 0
-	// leaves the count unchanged.
-	Replicas uint32 `protobuf:"varint,30,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// See Meta.deletion_protection. If unset, the protection is unchanged.
-	DeletionProtection *bool `protobuf:"varint,20,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	// Empty volumes to create and attach. They are attached after the volumes in the attach field. If
-	// the request fails, none is created. Like other attached volumes, they are kept when the machine
-	// is removed.
-	CreateDisks []*NewDisk `protobuf:"bytes,31,rep,name=create_disks,json=createDisks,proto3" json:"create_disks,omitempty"`
-	// Set Machine.machine_version, which applies from the next start. An empty value makes that start pin the newest
-	// version that all servers support.
-	MachineVersion *string `protobuf:"bytes,33,opt,name=machine_version,json=machineVersion,proto3,oneof" json:"machine_version,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *SetMachineRequest) Reset() {
-	*x = SetMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetMachineRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetMachineRequest) ProtoMessage() {}
-
-func (x *SetMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetMachineRequest.ProtoReflect.Descriptor instead.
-func (*SetMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *SetMachineRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetMachineRequest) GetSpec() *MachineSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
-	if x != nil {
-		return x.UpdateMask
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetNewName() string {
-	if x != nil {
-		return x.NewName
-	}
-	return ""
-}
-
-func (x *SetMachineRequest) GetPublish() []*PublishedPort {
-	if x != nil {
-		return x.Publish
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetUnpublish() []uint32 {
-	if x != nil {
-		return x.Unpublish
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetAttach() []string {
-	if x != nil {
-		return x.Attach
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetDetach() []string {
-	if x != nil {
-		return x.Detach
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetBoot() string {
-	if x != nil {
-		return x.Boot
-	}
-	return ""
-}
-
-func (x *SetMachineRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetMachineRequest) GetJoinNetworks() []*NetworkInterface {
-	if x != nil {
-		return x.JoinNetworks
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetLeaveNetworks() []string {
-	if x != nil {
-		return x.LeaveNetworks
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetUnpublishUdp() []uint32 {
-	if x != nil {
-		return x.UnpublishUdp
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetInsertCd() string {
-	if x != nil {
-		return x.InsertCd
-	}
-	return ""
-}
-
-func (x *SetMachineRequest) GetEjectCd() bool {
-	if x != nil {
-		return x.EjectCd
-	}
-	return false
-}
-
-func (x *SetMachineRequest) GetInsertFloppy() string {
-	if x != nil {
-		return x.InsertFloppy
-	}
-	return ""
-}
-
-func (x *SetMachineRequest) GetEjectFloppy() bool {
-	if x != nil {
-		return x.EjectFloppy
-	}
-	return false
-}
-
-func (x *SetMachineRequest) GetReplicas() uint32 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *SetMachineRequest) GetDeletionProtection() bool {
-	if x != nil && x.DeletionProtection != nil {
-		return *x.DeletionProtection
-	}
-	return false
-}
-
-func (x *SetMachineRequest) GetCreateDisks() []*NewDisk {
-	if x != nil {
-		return x.CreateDisks
-	}
-	return nil
-}
-
-func (x *SetMachineRequest) GetMachineVersion() string {
-	if x != nil && x.MachineVersion != nil {
-		return *x.MachineVersion
-	}
-	return ""
-}
-
-type SetMachineResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Machine *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
-	// The changes that take effect at the next start, one line each.
-	PendingRestart []string `protobuf:"bytes,2,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *SetMachineResponse) Reset() {
-	*x = SetMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetMachineResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetMachineResponse) ProtoMessage() {}
-
-func (x *SetMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetMachineResponse.ProtoReflect.Descriptor instead.
-func (*SetMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *SetMachineResponse) GetMachine() *MachineView {
-	if x != nil {
-		return x.Machine
-	}
-	return nil
-}
-
-func (x *SetMachineResponse) GetPendingRestart() []string {
-	if x != nil {
-		return x.PendingRestart
-	}
-	return nil
-}
-
 type CheckpointMachineRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1902,7 +817,7 @@ type CheckpointMachineRequest struct {
 
 func (x *CheckpointMachineRequest) Reset() {
 	*x = CheckpointMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +829,7 @@ func (x *CheckpointMachineRequest) String() string {
 func (*CheckpointMachineRequest) ProtoMessage() {}
 
 func (x *CheckpointMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +842,7 @@ func (x *CheckpointMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointMachineRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CheckpointMachineRequest) GetName() string {
@@ -1953,7 +868,7 @@ type CheckpointMachineResponse struct {
 
 func (x *CheckpointMachineResponse) Reset() {
 	*x = CheckpointMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +880,7 @@ func (x *CheckpointMachineResponse) String() string {
 func (*CheckpointMachineResponse) ProtoMessage() {}
 
 func (x *CheckpointMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +893,7 @@ func (x *CheckpointMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointMachineResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CheckpointMachineResponse) GetCheckpoint() *CheckpointView {
@@ -1997,7 +912,7 @@ type SuspendMachineRequest struct {
 
 func (x *SuspendMachineRequest) Reset() {
 	*x = SuspendMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +924,7 @@ func (x *SuspendMachineRequest) String() string {
 func (*SuspendMachineRequest) ProtoMessage() {}
 
 func (x *SuspendMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +937,7 @@ func (x *SuspendMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendMachineRequest.ProtoReflect.Descriptor instead.
 func (*SuspendMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SuspendMachineRequest) GetName() string {
@@ -2034,14 +949,14 @@ func (x *SuspendMachineRequest) GetName() string {
 
 type SuspendMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SuspendMachineResponse) Reset() {
 	*x = SuspendMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +968,7 @@ func (x *SuspendMachineResponse) String() string {
 func (*SuspendMachineResponse) ProtoMessage() {}
 
 func (x *SuspendMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,10 +981,10 @@ func (x *SuspendMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendMachineResponse.ProtoReflect.Descriptor instead.
 func (*SuspendMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *SuspendMachineResponse) GetMachine() *MachineView {
+func (x *SuspendMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2092,7 +1007,7 @@ type ResumeMachineRequest struct {
 
 func (x *ResumeMachineRequest) Reset() {
 	*x = ResumeMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +1019,7 @@ func (x *ResumeMachineRequest) String() string {
 func (*ResumeMachineRequest) ProtoMessage() {}
 
 func (x *ResumeMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +1032,7 @@ func (x *ResumeMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeMachineRequest.ProtoReflect.Descriptor instead.
 func (*ResumeMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResumeMachineRequest) GetName() string {
@@ -2150,14 +1065,14 @@ func (x *ResumeMachineRequest) GetRevision() int64 {
 
 type ResumeMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResumeMachineResponse) Reset() {
 	*x = ResumeMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +1084,7 @@ func (x *ResumeMachineResponse) String() string {
 func (*ResumeMachineResponse) ProtoMessage() {}
 
 func (x *ResumeMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,10 +1097,10 @@ func (x *ResumeMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeMachineResponse.ProtoReflect.Descriptor instead.
 func (*ResumeMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *ResumeMachineResponse) GetMachine() *MachineView {
+func (x *ResumeMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2206,7 +1121,7 @@ type CloneMachineRequest struct {
 
 func (x *CloneMachineRequest) Reset() {
 	*x = CloneMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +1133,7 @@ func (x *CloneMachineRequest) String() string {
 func (*CloneMachineRequest) ProtoMessage() {}
 
 func (x *CloneMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +1146,7 @@ func (x *CloneMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneMachineRequest.ProtoReflect.Descriptor instead.
 func (*CloneMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{33}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CloneMachineRequest) GetName() string {
@@ -2264,7 +1179,7 @@ func (x *CloneMachineRequest) GetServer() string {
 
 type CloneMachineResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Machine *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// What the clone shares with the source until it reboots, one line each.
 	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2273,7 +1188,7 @@ type CloneMachineResponse struct {
 
 func (x *CloneMachineResponse) Reset() {
 	*x = CloneMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +1200,7 @@ func (x *CloneMachineResponse) String() string {
 func (*CloneMachineResponse) ProtoMessage() {}
 
 func (x *CloneMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,10 +1213,10 @@ func (x *CloneMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneMachineResponse.ProtoReflect.Descriptor instead.
 func (*CloneMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{34}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *CloneMachineResponse) GetMachine() *MachineView {
+func (x *CloneMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2331,7 +1246,7 @@ type MigrateMachineRequest struct {
 
 func (x *MigrateMachineRequest) Reset() {
 	*x = MigrateMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +1258,7 @@ func (x *MigrateMachineRequest) String() string {
 func (*MigrateMachineRequest) ProtoMessage() {}
 
 func (x *MigrateMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +1271,7 @@ func (x *MigrateMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateMachineRequest.ProtoReflect.Descriptor instead.
 func (*MigrateMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{35}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MigrateMachineRequest) GetName() string {
@@ -2389,14 +1304,14 @@ func (x *MigrateMachineRequest) GetRevision() int64 {
 
 type MigrateMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MigrateMachineResponse) Reset() {
 	*x = MigrateMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2408,7 +1323,7 @@ func (x *MigrateMachineResponse) String() string {
 func (*MigrateMachineResponse) ProtoMessage() {}
 
 func (x *MigrateMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2421,10 +1336,10 @@ func (x *MigrateMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateMachineResponse.ProtoReflect.Descriptor instead.
 func (*MigrateMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{36}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *MigrateMachineResponse) GetMachine() *MachineView {
+func (x *MigrateMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2443,7 +1358,7 @@ type CancelMigrationRequest struct {
 
 func (x *CancelMigrationRequest) Reset() {
 	*x = CancelMigrationRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2455,7 +1370,7 @@ func (x *CancelMigrationRequest) String() string {
 func (*CancelMigrationRequest) ProtoMessage() {}
 
 func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2468,7 +1383,7 @@ func (x *CancelMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{37}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CancelMigrationRequest) GetName() string {
@@ -2487,14 +1402,14 @@ func (x *CancelMigrationRequest) GetRevision() int64 {
 
 type CancelMigrationResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CancelMigrationResponse) Reset() {
 	*x = CancelMigrationResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +1421,7 @@ func (x *CancelMigrationResponse) String() string {
 func (*CancelMigrationResponse) ProtoMessage() {}
 
 func (x *CancelMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,10 +1434,10 @@ func (x *CancelMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMigrationResponse.ProtoReflect.Descriptor instead.
 func (*CancelMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{38}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *CancelMigrationResponse) GetMachine() *MachineView {
+func (x *CancelMigrationResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2543,7 +1458,7 @@ type SetCloudInitRequest struct {
 
 func (x *SetCloudInitRequest) Reset() {
 	*x = SetCloudInitRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +1470,7 @@ func (x *SetCloudInitRequest) String() string {
 func (*SetCloudInitRequest) ProtoMessage() {}
 
 func (x *SetCloudInitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +1483,7 @@ func (x *SetCloudInitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCloudInitRequest.ProtoReflect.Descriptor instead.
 func (*SetCloudInitRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{39}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetCloudInitRequest) GetName() string {
@@ -2594,14 +1509,14 @@ func (x *SetCloudInitRequest) GetRevision() int64 {
 
 type SetCloudInitResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Machine       *MachineView           `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetCloudInitResponse) Reset() {
 	*x = SetCloudInitResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +1528,7 @@ func (x *SetCloudInitResponse) String() string {
 func (*SetCloudInitResponse) ProtoMessage() {}
 
 func (x *SetCloudInitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,10 +1541,10 @@ func (x *SetCloudInitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCloudInitResponse.ProtoReflect.Descriptor instead.
 func (*SetCloudInitResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{40}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *SetCloudInitResponse) GetMachine() *MachineView {
+func (x *SetCloudInitResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -2645,7 +1560,7 @@ type ReadConsoleLogRequest struct {
 
 func (x *ReadConsoleLogRequest) Reset() {
 	*x = ReadConsoleLogRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +1572,7 @@ func (x *ReadConsoleLogRequest) String() string {
 func (*ReadConsoleLogRequest) ProtoMessage() {}
 
 func (x *ReadConsoleLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +1585,7 @@ func (x *ReadConsoleLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadConsoleLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadConsoleLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{41}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReadConsoleLogRequest) GetName() string {
@@ -2689,7 +1604,7 @@ type ReadConsoleLogResponse struct {
 
 func (x *ReadConsoleLogResponse) Reset() {
 	*x = ReadConsoleLogResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +1616,7 @@ func (x *ReadConsoleLogResponse) String() string {
 func (*ReadConsoleLogResponse) ProtoMessage() {}
 
 func (x *ReadConsoleLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +1629,7 @@ func (x *ReadConsoleLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadConsoleLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadConsoleLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{42}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReadConsoleLogResponse) GetData() []byte {
@@ -2738,7 +1653,7 @@ type ConsoleRequest struct {
 
 func (x *ConsoleRequest) Reset() {
 	*x = ConsoleRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +1665,7 @@ func (x *ConsoleRequest) String() string {
 func (*ConsoleRequest) ProtoMessage() {}
 
 func (x *ConsoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +1678,7 @@ func (x *ConsoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{43}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ConsoleRequest) GetName() string {
@@ -2796,7 +1711,7 @@ type ConsoleResponse struct {
 
 func (x *ConsoleResponse) Reset() {
 	*x = ConsoleResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +1723,7 @@ func (x *ConsoleResponse) String() string {
 func (*ConsoleResponse) ProtoMessage() {}
 
 func (x *ConsoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +1736,7 @@ func (x *ConsoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{44}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ConsoleResponse) GetData() []byte {
@@ -2841,7 +1756,7 @@ type DisplayRequest struct {
 
 func (x *DisplayRequest) Reset() {
 	*x = DisplayRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +1768,7 @@ func (x *DisplayRequest) String() string {
 func (*DisplayRequest) ProtoMessage() {}
 
 func (x *DisplayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +1781,7 @@ func (x *DisplayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisplayRequest.ProtoReflect.Descriptor instead.
 func (*DisplayRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{45}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DisplayRequest) GetName() string {
@@ -2892,7 +1807,7 @@ type DisplayResponse struct {
 
 func (x *DisplayResponse) Reset() {
 	*x = DisplayResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +1819,7 @@ func (x *DisplayResponse) String() string {
 func (*DisplayResponse) ProtoMessage() {}
 
 func (x *DisplayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +1832,7 @@ func (x *DisplayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisplayResponse.ProtoReflect.Descriptor instead.
 func (*DisplayResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{46}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DisplayResponse) GetData() []byte {
@@ -2936,7 +1851,7 @@ type ScreenshotRequest struct {
 
 func (x *ScreenshotRequest) Reset() {
 	*x = ScreenshotRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2948,7 +1863,7 @@ func (x *ScreenshotRequest) String() string {
 func (*ScreenshotRequest) ProtoMessage() {}
 
 func (x *ScreenshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2961,7 +1876,7 @@ func (x *ScreenshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScreenshotRequest.ProtoReflect.Descriptor instead.
 func (*ScreenshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{47}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ScreenshotRequest) GetName() string {
@@ -2980,7 +1895,7 @@ type ScreenshotResponse struct {
 
 func (x *ScreenshotResponse) Reset() {
 	*x = ScreenshotResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +1907,7 @@ func (x *ScreenshotResponse) String() string {
 func (*ScreenshotResponse) ProtoMessage() {}
 
 func (x *ScreenshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +1920,7 @@ func (x *ScreenshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScreenshotResponse.ProtoReflect.Descriptor instead.
 func (*ScreenshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{48}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ScreenshotResponse) GetData() []byte {
@@ -3024,7 +1939,7 @@ type QuiesceMachineRequest struct {
 
 func (x *QuiesceMachineRequest) Reset() {
 	*x = QuiesceMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3036,7 +1951,7 @@ func (x *QuiesceMachineRequest) String() string {
 func (*QuiesceMachineRequest) ProtoMessage() {}
 
 func (x *QuiesceMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3049,7 +1964,7 @@ func (x *QuiesceMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuiesceMachineRequest.ProtoReflect.Descriptor instead.
 func (*QuiesceMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{49}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QuiesceMachineRequest) GetName() string {
@@ -3067,7 +1982,7 @@ type QuiesceMachineResponse struct {
 
 func (x *QuiesceMachineResponse) Reset() {
 	*x = QuiesceMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +1994,7 @@ func (x *QuiesceMachineResponse) String() string {
 func (*QuiesceMachineResponse) ProtoMessage() {}
 
 func (x *QuiesceMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +2007,7 @@ func (x *QuiesceMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuiesceMachineResponse.ProtoReflect.Descriptor instead.
 func (*QuiesceMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{50}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{37}
 }
 
 type ImportMachineRequest struct {
@@ -3109,7 +2024,7 @@ type ImportMachineRequest struct {
 
 func (x *ImportMachineRequest) Reset() {
 	*x = ImportMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +2036,7 @@ func (x *ImportMachineRequest) String() string {
 func (*ImportMachineRequest) ProtoMessage() {}
 
 func (x *ImportMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[51]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +2049,7 @@ func (x *ImportMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineRequest.ProtoReflect.Descriptor instead.
 func (*ImportMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ImportMachineRequest) GetPart() isImportMachineRequest_Part {
@@ -3144,7 +2059,7 @@ func (x *ImportMachineRequest) GetPart() isImportMachineRequest_Part {
 	return nil
 }
 
-func (x *ImportMachineRequest) GetMachine() *CreateMachineRequest {
+func (x *ImportMachineRequest) GetMachine() *Machine {
 	if x != nil {
 		if x, ok := x.Part.(*ImportMachineRequest_Machine); ok {
 			return x.Machine
@@ -3177,7 +2092,7 @@ type isImportMachineRequest_Part interface {
 
 type ImportMachineRequest_Machine struct {
 	// The machine to create. It must have no image and no volumes.
-	Machine *CreateMachineRequest `protobuf:"bytes,1,opt,name=machine,proto3,oneof"`
+	Machine *Machine `protobuf:"bytes,1,opt,name=machine,proto3,oneof"`
 }
 
 type ImportMachineRequest_File_ struct {
@@ -3202,8 +2117,8 @@ type ImportMachineResponse struct {
 	// 0 if unknown.
 	TotalBytes uint64 `protobuf:"varint,3,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// Set in the last message.
-	Machine  *MachineView `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
-	Warnings []string     `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Machine  *Machine `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
+	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Remedies for the problems that this message describes.
 	Hints         []*Hint `protobuf:"bytes,6,rep,name=hints,proto3" json:"hints,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3212,7 +2127,7 @@ type ImportMachineResponse struct {
 
 func (x *ImportMachineResponse) Reset() {
 	*x = ImportMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +2139,7 @@ func (x *ImportMachineResponse) String() string {
 func (*ImportMachineResponse) ProtoMessage() {}
 
 func (x *ImportMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[52]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +2152,7 @@ func (x *ImportMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineResponse.ProtoReflect.Descriptor instead.
 func (*ImportMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{52}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImportMachineResponse) GetPhase() string {
@@ -3261,7 +2176,7 @@ func (x *ImportMachineResponse) GetTotalBytes() uint64 {
 	return 0
 }
 
-func (x *ImportMachineResponse) GetMachine() *MachineView {
+func (x *ImportMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -3295,7 +2210,7 @@ type ExportMachineRequest struct {
 
 func (x *ExportMachineRequest) Reset() {
 	*x = ExportMachineRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3307,7 +2222,7 @@ func (x *ExportMachineRequest) String() string {
 func (*ExportMachineRequest) ProtoMessage() {}
 
 func (x *ExportMachineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[53]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3320,7 +2235,7 @@ func (x *ExportMachineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportMachineRequest.ProtoReflect.Descriptor instead.
 func (*ExportMachineRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{53}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExportMachineRequest) GetName() string {
@@ -3359,7 +2274,7 @@ type ExportMachineResponse struct {
 
 func (x *ExportMachineResponse) Reset() {
 	*x = ExportMachineResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3371,7 +2286,7 @@ func (x *ExportMachineResponse) String() string {
 func (*ExportMachineResponse) ProtoMessage() {}
 
 func (x *ExportMachineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[54]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3384,7 +2299,7 @@ func (x *ExportMachineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportMachineResponse.ProtoReflect.Descriptor instead.
 func (*ExportMachineResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{54}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ExportMachineResponse) GetPhase() string {
@@ -3422,73 +2337,10 @@ func (x *ExportMachineResponse) GetWarnings() []string {
 	return nil
 }
 
-// NewDisk describes an empty volume to create for a machine.
-type NewDisk struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the volume.
-	Name      string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Constraints on the placement of its replicas.
-	Storage       *Storage `protobuf:"bytes,3,opt,name=storage,proto3" json:"storage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NewDisk) Reset() {
-	*x = NewDisk{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NewDisk) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NewDisk) ProtoMessage() {}
-
-func (x *NewDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[55]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NewDisk.ProtoReflect.Descriptor instead.
-func (*NewDisk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{55}
-}
-
-func (x *NewDisk) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *NewDisk) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-func (x *NewDisk) GetStorage() *Storage {
-	if x != nil {
-		return x.Storage
-	}
-	return nil
-}
-
 type CreateMachineFromUrlRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The machine to create. Its image field must be empty.
-	Machine *CreateMachineRequest `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine *Machine `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// An https URL, subject to the cluster's import policy. The image is named after the last path
 	// element. An http URL is accepted only if ImportImage has already imported it with a checksum.
 	Url           string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
@@ -3498,7 +2350,7 @@ type CreateMachineFromUrlRequest struct {
 
 func (x *CreateMachineFromUrlRequest) Reset() {
 	*x = CreateMachineFromUrlRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +2362,7 @@ func (x *CreateMachineFromUrlRequest) String() string {
 func (*CreateMachineFromUrlRequest) ProtoMessage() {}
 
 func (x *CreateMachineFromUrlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[56]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,10 +2375,10 @@ func (x *CreateMachineFromUrlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMachineFromUrlRequest.ProtoReflect.Descriptor instead.
 func (*CreateMachineFromUrlRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{56}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{42}
 }
 
-func (x *CreateMachineFromUrlRequest) GetMachine() *CreateMachineRequest {
+func (x *CreateMachineFromUrlRequest) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
@@ -3551,14 +2403,15 @@ type CreateMachineFromUrlResponse struct {
 	// Set together with image if this call imported the image.
 	Imported bool `protobuf:"varint,5,opt,name=imported,proto3" json:"imported,omitempty"`
 	// Set in the last message.
-	Result        *CreateMachineResponse `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"`
+	Machine       *Machine `protobuf:"bytes,6,opt,name=machine,proto3" json:"machine,omitempty"`
+	Warnings      []string `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateMachineFromUrlResponse) Reset() {
 	*x = CreateMachineFromUrlResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +2423,7 @@ func (x *CreateMachineFromUrlResponse) String() string {
 func (*CreateMachineFromUrlResponse) ProtoMessage() {}
 
 func (x *CreateMachineFromUrlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[57]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +2436,7 @@ func (x *CreateMachineFromUrlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMachineFromUrlResponse.ProtoReflect.Descriptor instead.
 func (*CreateMachineFromUrlResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{57}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CreateMachineFromUrlResponse) GetPhase() string {
@@ -3621,9 +2474,16 @@ func (x *CreateMachineFromUrlResponse) GetImported() bool {
 	return false
 }
 
-func (x *CreateMachineFromUrlResponse) GetResult() *CreateMachineResponse {
+func (x *CreateMachineFromUrlResponse) GetMachine() *Machine {
 	if x != nil {
-		return x.Result
+		return x.Machine
+	}
+	return nil
+}
+
+func (x *CreateMachineFromUrlResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -3642,7 +2502,7 @@ type ConvertMachineDefinitionRequest struct {
 
 func (x *ConvertMachineDefinitionRequest) Reset() {
 	*x = ConvertMachineDefinitionRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +2514,7 @@ func (x *ConvertMachineDefinitionRequest) String() string {
 func (*ConvertMachineDefinitionRequest) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[58]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +2527,7 @@ func (x *ConvertMachineDefinitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertMachineDefinitionRequest.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{58}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ConvertMachineDefinitionRequest) GetFormat() DefinitionFormat {
@@ -3705,7 +2565,7 @@ type ConvertMachineDefinitionResponse struct {
 
 func (x *ConvertMachineDefinitionResponse) Reset() {
 	*x = ConvertMachineDefinitionResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +2577,7 @@ func (x *ConvertMachineDefinitionResponse) String() string {
 func (*ConvertMachineDefinitionResponse) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[59]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +2590,7 @@ func (x *ConvertMachineDefinitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertMachineDefinitionResponse.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{59}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ConvertMachineDefinitionResponse) GetSpec() *MachineSpec {
@@ -3768,7 +2628,7 @@ type MigrationTarget struct {
 
 func (x *MigrationTarget) Reset() {
 	*x = MigrationTarget{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +2640,7 @@ func (x *MigrationTarget) String() string {
 func (*MigrationTarget) ProtoMessage() {}
 
 func (x *MigrationTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[60]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +2653,7 @@ func (x *MigrationTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationTarget.ProtoReflect.Descriptor instead.
 func (*MigrationTarget) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{60}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MigrationTarget) GetServer() string {
@@ -3833,7 +2693,7 @@ type ListMigrationTargetsRequest struct {
 
 func (x *ListMigrationTargetsRequest) Reset() {
 	*x = ListMigrationTargetsRequest{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[61]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +2705,7 @@ func (x *ListMigrationTargetsRequest) String() string {
 func (*ListMigrationTargetsRequest) ProtoMessage() {}
 
 func (x *ListMigrationTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[61]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +2718,7 @@ func (x *ListMigrationTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMigrationTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListMigrationTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{61}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListMigrationTargetsRequest) GetName() string {
@@ -3877,7 +2737,7 @@ type ListMigrationTargetsResponse struct {
 
 func (x *ListMigrationTargetsResponse) Reset() {
 	*x = ListMigrationTargetsResponse{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3889,7 +2749,7 @@ func (x *ListMigrationTargetsResponse) String() string {
 func (*ListMigrationTargetsResponse) ProtoMessage() {}
 
 func (x *ListMigrationTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[62]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3902,7 +2762,7 @@ func (x *ListMigrationTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMigrationTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListMigrationTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{62}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListMigrationTargetsResponse) GetTargets() []*MigrationTarget {
@@ -3927,7 +2787,7 @@ type ImportMachineRequest_File struct {
 
 func (x *ImportMachineRequest_File) Reset() {
 	*x = ImportMachineRequest_File{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[66]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +2799,7 @@ func (x *ImportMachineRequest_File) String() string {
 func (*ImportMachineRequest_File) ProtoMessage() {}
 
 func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[66]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +2812,7 @@ func (x *ImportMachineRequest_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMachineRequest_File.ProtoReflect.Descriptor instead.
 func (*ImportMachineRequest_File) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{51, 0}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *ImportMachineRequest_File) GetFormat() string {
@@ -4001,7 +2861,7 @@ type ConvertMachineDefinitionResponse_Disk struct {
 
 func (x *ConvertMachineDefinitionResponse_Disk) Reset() {
 	*x = ConvertMachineDefinitionResponse_Disk{}
-	mi := &file_argon_v1_machine_service_proto_msgTypes[67]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +2873,7 @@ func (x *ConvertMachineDefinitionResponse_Disk) String() string {
 func (*ConvertMachineDefinitionResponse_Disk) ProtoMessage() {}
 
 func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_service_proto_msgTypes[67]
+	mi := &file_argon_v1_machine_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +2886,7 @@ func (x *ConvertMachineDefinitionResponse_Disk) ProtoReflect() protoreflect.Mess
 
 // Deprecated: Use ConvertMachineDefinitionResponse_Disk.ProtoReflect.Descriptor instead.
 func (*ConvertMachineDefinitionResponse_Disk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{59, 0}
+	return file_argon_v1_machine_service_proto_rawDescGZIP(), []int{45, 0}
 }
 
 func (x *ConvertMachineDefinitionResponse_Disk) GetSource() string {
@@ -4061,150 +2921,46 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\"\x90\x03\n" +
-	"\vMachineView\x12+\n" +
-	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1f\n" +
-	"\vserver_name\x18\x02 \x01(\tR\n" +
-	"serverName\x12!\n" +
-	"\fvolume_names\x18\x03 \x03(\tR\vvolumeNames\x12\x1a\n" +
-	"\bactivity\x18\x04 \x03(\tR\bactivity\x12'\n" +
-	"\x0fpending_restart\x18\x05 \x03(\tR\x0ependingRestart\x12!\n" +
-	"\fclosed_ports\x18\x06 \x03(\tR\vclosedPorts\x12'\n" +
-	"\x0fpending_hotplug\x18\a \x03(\tR\x0ependingHotplug\x12#\n" +
-	"\rnetwork_names\x18\b \x03(\tR\fnetworkNames\x12$\n" +
-	"\vcpu_percent\x18\t \x01(\rH\x00R\n" +
-	"cpuPercent\x88\x01\x01\x12$\n" +
-	"\x05hints\x18\n" +
-	" \x03(\v2\x0e.argon.v1.HintR\x05hintsB\x0e\n" +
-	"\f_cpu_percent\"\x84\x04\n" +
-	"\x14CreateMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12\x14\n" +
-	"\x05image\x18\x03 \x01(\tR\x05image\x12\x1d\n" +
-	"\n" +
-	"disk_bytes\x18\x04 \x01(\x04R\tdiskBytes\x12\x1a\n" +
-	"\breplicas\x18\x05 \x01(\rR\breplicas\x12\x18\n" +
-	"\astopped\x18\x06 \x01(\bR\astopped\x12\x0e\n" +
-	"\x02on\x18\a \x01(\tR\x02on\x12B\n" +
-	"\x06labels\x18\b \x03(\v2*.argon.v1.CreateMachineRequest.LabelsEntryR\x06labels\x12-\n" +
-	"\avolumes\x18\t \x03(\v2\x13.argon.v1.AppVolumeR\avolumes\x12\x0e\n" +
-	"\x02cd\x18\n" +
-	" \x01(\tR\x02cd\x12\x16\n" +
-	"\x06floppy\x18\v \x01(\tR\x06floppy\x12+\n" +
-	"\astorage\x18\f \x01(\v2\x11.argon.v1.StorageR\astorage\x12/\n" +
-	"\x13deletion_protection\x18\r \x01(\bR\x12deletionProtection\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
-	"\x15CreateMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xb8\x02\n" +
-	"\x13ListMachinesRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\x12\x16\n" +
-	"\x06server\x18\x04 \x01(\tR\x06server\x12.\n" +
-	"\x06states\x18\x05 \x03(\x0e2\x16.argon.v1.MachineStateR\x06states\x12A\n" +
-	"\x06labels\x18\x06 \x03(\v2).argon.v1.ListMachinesRequest.LabelsEntryR\x06labels\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
-	"\x14ListMachinesResponse\x121\n" +
-	"\bmachines\x18\x01 \x03(\v2\x15.argon.v1.MachineViewR\bmachines\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"'\n" +
-	"\x11GetMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
-	"\x12GetMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\")\n" +
-	"\x13WatchMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
-	"\x14WatchMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"v\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"v\n" +
 	"\x13StartMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12/\n" +
-	"\tboot_once\x18\x03 \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"G\n" +
-	"\x14StartMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"Z\n" +
+	"\tboot_once\x18\x03 \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\"C\n" +
+	"\x14StartMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"Z\n" +
 	"\x12StopMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"F\n" +
-	"\x13StopMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"\xc9\x01\n" +
-	"\x14RemoveMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\x12!\n" +
-	"\fkeep_volumes\x18\x03 \x01(\bR\vkeepVolumes\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\x12'\n" +
-	"\x0faccepted_losses\x18\x05 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
-	"\vaccept_loss\x18\x06 \x01(\bR\n" +
-	"acceptLoss\":\n" +
-	"\x15RemoveMachineResponse\x12!\n" +
-	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\")\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"B\n" +
+	"\x13StopMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\")\n" +
 	"\x13PauseMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
-	"\x14PauseMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"+\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
+	"\x14PauseMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"+\n" +
 	"\x15UnpauseMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
-	"\x16UnpauseMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\")\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
+	"\x16UnpauseMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\")\n" +
 	"\x13ResetMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"G\n" +
-	"\x14ResetMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"]\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
+	"\x14ResetMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"]\n" +
 	"\x15RestartMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"I\n" +
-	"\x16RestartMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"n\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"E\n" +
+	"\x16RestartMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"n\n" +
 	"\x12CopyMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04copy\x18\x02 \x01(\tR\x04copy\x12\x16\n" +
 	"\x06linked\x18\x03 \x01(\bR\x06linked\x12\x18\n" +
-	"\astopped\x18\x04 \x01(\bR\astopped\"\x82\x01\n" +
-	"\x13CopyMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
+	"\astopped\x18\x04 \x01(\bR\astopped\"~\n" +
+	"\x13CopyMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xf1\a\n" +
-	"\x11SetMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12;\n" +
-	"\vupdate_mask\x18\x03 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\x12\x19\n" +
-	"\bnew_name\x18\x04 \x01(\tR\anewName\x121\n" +
-	"\apublish\x18\x05 \x03(\v2\x17.argon.v1.PublishedPortR\apublish\x12\x1c\n" +
-	"\tunpublish\x18\x06 \x03(\rR\tunpublish\x12\x16\n" +
-	"\x06attach\x18\a \x03(\tR\x06attach\x12\x16\n" +
-	"\x06detach\x18\b \x03(\tR\x06detach\x12\x12\n" +
-	"\x04boot\x18\t \x01(\tR\x04boot\x12?\n" +
-	"\x06labels\x18\n" +
-	" \x03(\v2'.argon.v1.SetMachineRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\v \x03(\tR\fremoveLabels\x12\x1a\n" +
-	"\brevision\x18\f \x01(\x03R\brevision\x12?\n" +
-	"\rjoin_networks\x18\r \x03(\v2\x1a.argon.v1.NetworkInterfaceR\fjoinNetworks\x12%\n" +
-	"\x0eleave_networks\x18\x0e \x03(\tR\rleaveNetworks\x12#\n" +
-	"\runpublish_udp\x18\x0f \x03(\rR\funpublishUdp\x12\x1b\n" +
-	"\tinsert_cd\x18\x10 \x01(\tR\binsertCd\x12\x19\n" +
-	"\beject_cd\x18\x11 \x01(\bR\aejectCd\x12#\n" +
-	"\rinsert_floppy\x18\x12 \x01(\tR\finsertFloppy\x12!\n" +
-	"\feject_floppy\x18\x13 \x01(\bR\vejectFloppy\x12\x1a\n" +
-	"\breplicas\x18\x1e \x01(\rR\breplicas\x124\n" +
-	"\x13deletion_protection\x18\x14 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x124\n" +
-	"\fcreate_disks\x18\x1f \x03(\v2\x11.argon.v1.NewDiskR\vcreateDisks\x12,\n" +
-	"\x0fmachine_version\x18! \x01(\tH\x01R\x0emachineVersion\x88\x01\x01\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protectionB\x12\n" +
-	"\x10_machine_versionJ\x04\b \x10!\"n\n" +
-	"\x12SetMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12'\n" +
-	"\x0fpending_restart\x18\x02 \x03(\tR\x0ependingRestart\"N\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints\"N\n" +
 	"\x18CheckpointMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -4215,47 +2971,47 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"checkpoint\x18\x01 \x01(\v2\x18.argon.v1.CheckpointViewR\n" +
 	"checkpoint\"+\n" +
 	"\x15SuspendMachineRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
-	"\x16SuspendMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"~\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"E\n" +
+	"\x16SuspendMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"~\n" +
 	"\x14ResumeMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x02 \x01(\tR\n" +
 	"checkpoint\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"H\n" +
-	"\x15ResumeMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"w\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"D\n" +
+	"\x15ResumeMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"w\n" +
 	"\x13CloneMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x02 \x01(\tR\n" +
 	"checkpoint\x12\x14\n" +
 	"\x05clone\x18\x03 \x01(\tR\x05clone\x12\x16\n" +
-	"\x06server\x18\x04 \x01(\tR\x06server\"]\n" +
-	"\x14CloneMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x14\n" +
+	"\x06server\x18\x04 \x01(\tR\x06server\"Y\n" +
+	"\x14CloneMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x99\x01\n" +
 	"\x15MigrateMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tto_server\x18\x02 \x01(\tR\btoServer\x123\n" +
 	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"I\n" +
-	"\x16MigrateMachineResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"H\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"E\n" +
+	"\x16MigrateMachineResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"H\n" +
 	"\x16CancelMigrationRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"J\n" +
-	"\x17CancelMigrationResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"y\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
+	"\x17CancelMigrationResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"y\n" +
 	"\x13SetCloudInitRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
 	"\n" +
 	"cloud_init\x18\x02 \x01(\v2\x13.argon.v1.CloudInitR\tcloudInit\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"G\n" +
-	"\x14SetCloudInitResponse\x12/\n" +
-	"\amachine\x18\x01 \x01(\v2\x15.argon.v1.MachineViewR\amachine\"+\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"C\n" +
+	"\x14SetCloudInitResponse\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"+\n" +
 	"\x15ReadConsoleLogRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\",\n" +
 	"\x16ReadConsoleLogResponse\x12\x12\n" +
@@ -4277,9 +3033,9 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"+\n" +
 	"\x15QuiesceMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16QuiesceMachineResponse\"\x96\x02\n" +
-	"\x14ImportMachineRequest\x12:\n" +
-	"\amachine\x18\x01 \x01(\v2\x1e.argon.v1.CreateMachineRequestH\x00R\amachine\x129\n" +
+	"\x16QuiesceMachineResponse\"\x89\x02\n" +
+	"\x14ImportMachineRequest\x12-\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x129\n" +
 	"\x04file\x18\x02 \x01(\v2#.argon.v1.ImportMachineRequest.FileH\x00R\x04file\x12\x14\n" +
 	"\x04data\x18\x03 \x01(\fH\x00R\x04data\x1ai\n" +
 	"\x04File\x12\x16\n" +
@@ -4288,14 +3044,14 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04nameB\x06\n" +
-	"\x04part\"\xe0\x01\n" +
+	"\x04part\"\xdc\x01\n" +
 	"\x15ImportMachineResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x02 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
-	"totalBytes\x12/\n" +
-	"\amachine\x18\x04 \x01(\v2\x15.argon.v1.MachineViewR\amachine\x12\x1a\n" +
+	"totalBytes\x12+\n" +
+	"\amachine\x18\x04 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12$\n" +
 	"\x05hints\x18\x06 \x03(\v2\x0e.argon.v1.HintR\x05hints\"V\n" +
 	"\x14ExportMachineRequest\x12\x12\n" +
@@ -4309,15 +3065,10 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12\x12\n" +
 	"\x04data\x18\x04 \x01(\fR\x04data\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"i\n" +
-	"\aNewDisk\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12+\n" +
-	"\astorage\x18\x03 \x01(\v2\x11.argon.v1.StorageR\astorage\"n\n" +
-	"\x1bCreateMachineFromUrlRequest\x128\n" +
-	"\amachine\x18\x01 \x01(\v2\x1e.argon.v1.CreateMachineRequestR\amachine\x12\x15\n" +
-	"\x03url\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03url\"\xdf\x01\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"a\n" +
+	"\x1bCreateMachineFromUrlRequest\x12+\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x15\n" +
+	"\x03url\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03url\"\xef\x01\n" +
 	"\x1cCreateMachineFromUrlResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
 	"\n" +
@@ -4325,8 +3076,10 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x12\x14\n" +
 	"\x05image\x18\x04 \x01(\tR\x05image\x12\x1a\n" +
-	"\bimported\x18\x05 \x01(\bR\bimported\x127\n" +
-	"\x06result\x18\x06 \x01(\v2\x1f.argon.v1.CreateMachineResponseR\x06result\"\x90\x01\n" +
+	"\bimported\x18\x05 \x01(\bR\bimported\x12+\n" +
+	"\amachine\x18\x06 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1a\n" +
+	"\bwarnings\x18\n" +
+	" \x03(\tR\bwarnings\"\x90\x01\n" +
 	"\x1fConvertMachineDefinitionRequest\x122\n" +
 	"\x06format\x18\x01 \x01(\x0e2\x1a.argon.v1.DefinitionFormatR\x06format\x12#\n" +
 	"\n" +
@@ -4358,31 +3111,17 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
 	"\x17DEFINITION_FORMAT_INCUS\x10\x03\x12\x18\n" +
 	"\x14DEFINITION_FORMAT_XL\x10\x04\x12\x19\n" +
-	"\x15DEFINITION_FORMAT_XVA\x10\x052\x91\x19\n" +
-	"\x0eMachineService\x12g\n" +
-	"\rCreateMachine\x12\x1e.argon.v1.CreateMachineRequest\x1a\x1f.argon.v1.CreateMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\x06\x18\x018\x01@\x03\x12f\n" +
-	"\fListMachines\x12\x1d.argon.v1.ListMachinesRequest\x1a\x1e.argon.v1.ListMachinesResponse\"\x17\x8a\xb5\x18\x13\n" +
-	"\amachine\x10\x01\x18\x01 \x018\x01@\x01\x12f\n" +
-	"\n" +
-	"GetMachine\x12\x1b.argon.v1.GetMachineRequest\x1a\x1c.argon.v1.GetMachineResponse\"\x1d\x8a\xb5\x18\x19\n" +
-	"\amachine\x10\x01\x18\x01 \x028\x01@\x01*\x04name\x12f\n" +
-	"\fWatchMachine\x12\x1d.argon.v1.WatchMachineRequest\x1a\x1e.argon.v1.WatchMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\x01\x18\x018\x01@\x010\x01\x12d\n" +
+	"\x15DEFINITION_FORMAT_XVA\x10\x052\xa7\x14\n" +
+	"\x0eMachineService\x12d\n" +
 	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12a\n" +
 	"\vStopMachine\x12\x1c.argon.v1.StopMachineRequest\x1a\x1d.argon.v1.StopMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\x05\x18\x018\x01@\x02\x12g\n" +
-	"\rRemoveMachine\x12\x1e.argon.v1.RemoveMachineRequest\x1a\x1f.argon.v1.RemoveMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\b\x18\x018\x01@\x03\x12j\n" +
+	"\amachine\x10\x05\x18\x018\x01@\x02\x12j\n" +
 	"\x0eMigrateMachine\x12\x1f.argon.v1.MigrateMachineRequest\x1a .argon.v1.MigrateMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12m\n" +
 	"\x0fCancelMigration\x12 .argon.v1.CancelMigrationRequest\x1a!.argon.v1.CancelMigrationResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12d\n" +
 	"\fSetCloudInit\x12\x1d.argon.v1.SetCloudInitRequest\x1a\x1e.argon.v1.SetCloudInitResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\a\x18\x018\x01@\x03\x12^\n" +
-	"\n" +
-	"SetMachine\x12\x1b.argon.v1.SetMachineRequest\x1a\x1c.argon.v1.SetMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\a\x18\x018\x01@\x03\x12d\n" +
 	"\fPauseMachine\x12\x1d.argon.v1.PauseMachineRequest\x1a\x1e.argon.v1.PauseMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12j\n" +
@@ -4438,205 +3177,150 @@ func file_argon_v1_machine_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_argon_v1_machine_service_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_argon_v1_machine_service_proto_goTypes = []any{
 	(DefinitionFormat)(0),                         // 0: argon.v1.DefinitionFormat
-	(*MachineView)(nil),                           // 1: argon.v1.MachineView
-	(*CreateMachineRequest)(nil),                  // 2: argon.v1.CreateMachineRequest
-	(*CreateMachineResponse)(nil),                 // 3: argon.v1.CreateMachineResponse
-	(*ListMachinesRequest)(nil),                   // 4: argon.v1.ListMachinesRequest
-	(*ListMachinesResponse)(nil),                  // 5: argon.v1.ListMachinesResponse
-	(*GetMachineRequest)(nil),                     // 6: argon.v1.GetMachineRequest
-	(*GetMachineResponse)(nil),                    // 7: argon.v1.GetMachineResponse
-	(*WatchMachineRequest)(nil),                   // 8: argon.v1.WatchMachineRequest
-	(*WatchMachineResponse)(nil),                  // 9: argon.v1.WatchMachineResponse
-	(*StartMachineRequest)(nil),                   // 10: argon.v1.StartMachineRequest
-	(*StartMachineResponse)(nil),                  // 11: argon.v1.StartMachineResponse
-	(*StopMachineRequest)(nil),                    // 12: argon.v1.StopMachineRequest
-	(*StopMachineResponse)(nil),                   // 13: argon.v1.StopMachineResponse
-	(*RemoveMachineRequest)(nil),                  // 14: argon.v1.RemoveMachineRequest
-	(*RemoveMachineResponse)(nil),                 // 15: argon.v1.RemoveMachineResponse
-	(*PauseMachineRequest)(nil),                   // 16: argon.v1.PauseMachineRequest
-	(*PauseMachineResponse)(nil),                  // 17: argon.v1.PauseMachineResponse
-	(*UnpauseMachineRequest)(nil),                 // 18: argon.v1.UnpauseMachineRequest
-	(*UnpauseMachineResponse)(nil),                // 19: argon.v1.UnpauseMachineResponse
-	(*ResetMachineRequest)(nil),                   // 20: argon.v1.ResetMachineRequest
-	(*ResetMachineResponse)(nil),                  // 21: argon.v1.ResetMachineResponse
-	(*RestartMachineRequest)(nil),                 // 22: argon.v1.RestartMachineRequest
-	(*RestartMachineResponse)(nil),                // 23: argon.v1.RestartMachineResponse
-	(*CopyMachineRequest)(nil),                    // 24: argon.v1.CopyMachineRequest
-	(*CopyMachineResponse)(nil),                   // 25: argon.v1.CopyMachineResponse
-	(*SetMachineRequest)(nil),                     // 26: argon.v1.SetMachineRequest
-	(*SetMachineResponse)(nil),                    // 27: argon.v1.SetMachineResponse
-	(*CheckpointMachineRequest)(nil),              // 28: argon.v1.CheckpointMachineRequest
-	(*CheckpointMachineResponse)(nil),             // 29: argon.v1.CheckpointMachineResponse
-	(*SuspendMachineRequest)(nil),                 // 30: argon.v1.SuspendMachineRequest
-	(*SuspendMachineResponse)(nil),                // 31: argon.v1.SuspendMachineResponse
-	(*ResumeMachineRequest)(nil),                  // 32: argon.v1.ResumeMachineRequest
-	(*ResumeMachineResponse)(nil),                 // 33: argon.v1.ResumeMachineResponse
-	(*CloneMachineRequest)(nil),                   // 34: argon.v1.CloneMachineRequest
-	(*CloneMachineResponse)(nil),                  // 35: argon.v1.CloneMachineResponse
-	(*MigrateMachineRequest)(nil),                 // 36: argon.v1.MigrateMachineRequest
-	(*MigrateMachineResponse)(nil),                // 37: argon.v1.MigrateMachineResponse
-	(*CancelMigrationRequest)(nil),                // 38: argon.v1.CancelMigrationRequest
-	(*CancelMigrationResponse)(nil),               // 39: argon.v1.CancelMigrationResponse
-	(*SetCloudInitRequest)(nil),                   // 40: argon.v1.SetCloudInitRequest
-	(*SetCloudInitResponse)(nil),                  // 41: argon.v1.SetCloudInitResponse
-	(*ReadConsoleLogRequest)(nil),                 // 42: argon.v1.ReadConsoleLogRequest
-	(*ReadConsoleLogResponse)(nil),                // 43: argon.v1.ReadConsoleLogResponse
-	(*ConsoleRequest)(nil),                        // 44: argon.v1.ConsoleRequest
-	(*ConsoleResponse)(nil),                       // 45: argon.v1.ConsoleResponse
-	(*DisplayRequest)(nil),                        // 46: argon.v1.DisplayRequest
-	(*DisplayResponse)(nil),                       // 47: argon.v1.DisplayResponse
-	(*ScreenshotRequest)(nil),                     // 48: argon.v1.ScreenshotRequest
-	(*ScreenshotResponse)(nil),                    // 49: argon.v1.ScreenshotResponse
-	(*QuiesceMachineRequest)(nil),                 // 50: argon.v1.QuiesceMachineRequest
-	(*QuiesceMachineResponse)(nil),                // 51: argon.v1.QuiesceMachineResponse
-	(*ImportMachineRequest)(nil),                  // 52: argon.v1.ImportMachineRequest
-	(*ImportMachineResponse)(nil),                 // 53: argon.v1.ImportMachineResponse
-	(*ExportMachineRequest)(nil),                  // 54: argon.v1.ExportMachineRequest
-	(*ExportMachineResponse)(nil),                 // 55: argon.v1.ExportMachineResponse
-	(*NewDisk)(nil),                               // 56: argon.v1.NewDisk
-	(*CreateMachineFromUrlRequest)(nil),           // 57: argon.v1.CreateMachineFromUrlRequest
-	(*CreateMachineFromUrlResponse)(nil),          // 58: argon.v1.CreateMachineFromUrlResponse
-	(*ConvertMachineDefinitionRequest)(nil),       // 59: argon.v1.ConvertMachineDefinitionRequest
-	(*ConvertMachineDefinitionResponse)(nil),      // 60: argon.v1.ConvertMachineDefinitionResponse
-	(*MigrationTarget)(nil),                       // 61: argon.v1.MigrationTarget
-	(*ListMigrationTargetsRequest)(nil),           // 62: argon.v1.ListMigrationTargetsRequest
-	(*ListMigrationTargetsResponse)(nil),          // 63: argon.v1.ListMigrationTargetsResponse
-	nil,                                           // 64: argon.v1.CreateMachineRequest.LabelsEntry
-	nil,                                           // 65: argon.v1.ListMachinesRequest.LabelsEntry
-	nil,                                           // 66: argon.v1.SetMachineRequest.LabelsEntry
-	(*ImportMachineRequest_File)(nil),             // 67: argon.v1.ImportMachineRequest.File
-	(*ConvertMachineDefinitionResponse_Disk)(nil), // 68: argon.v1.ConvertMachineDefinitionResponse.Disk
-	(*Machine)(nil),                               // 69: argon.v1.Machine
-	(*Hint)(nil),                                  // 70: argon.v1.Hint
-	(*MachineSpec)(nil),                           // 71: argon.v1.MachineSpec
-	(*AppVolume)(nil),                             // 72: argon.v1.AppVolume
-	(*Storage)(nil),                               // 73: argon.v1.Storage
-	(MachineState)(0),                             // 74: argon.v1.MachineState
-	(BootFrom)(0),                                 // 75: argon.v1.BootFrom
-	(*fieldmaskpb.FieldMask)(nil),                 // 76: google.protobuf.FieldMask
-	(*PublishedPort)(nil),                         // 77: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),                      // 78: argon.v1.NetworkInterface
-	(*CheckpointView)(nil),                        // 79: argon.v1.CheckpointView
-	(*durationpb.Duration)(nil),                   // 80: google.protobuf.Duration
-	(*CloudInit)(nil),                             // 81: argon.v1.CloudInit
+	(*StartMachineRequest)(nil),                   // 1: argon.v1.StartMachineRequest
+	(*StartMachineResponse)(nil),                  // 2: argon.v1.StartMachineResponse
+	(*StopMachineRequest)(nil),                    // 3: argon.v1.StopMachineRequest
+	(*StopMachineResponse)(nil),                   // 4: argon.v1.StopMachineResponse
+	(*PauseMachineRequest)(nil),                   // 5: argon.v1.PauseMachineRequest
+	(*PauseMachineResponse)(nil),                  // 6: argon.v1.PauseMachineResponse
+	(*UnpauseMachineRequest)(nil),                 // 7: argon.v1.UnpauseMachineRequest
+	(*UnpauseMachineResponse)(nil),                // 8: argon.v1.UnpauseMachineResponse
+	(*ResetMachineRequest)(nil),                   // 9: argon.v1.ResetMachineRequest
+	(*ResetMachineResponse)(nil),                  // 10: argon.v1.ResetMachineResponse
+	(*RestartMachineRequest)(nil),                 // 11: argon.v1.RestartMachineRequest
+	(*RestartMachineResponse)(nil),                // 12: argon.v1.RestartMachineResponse
+	(*CopyMachineRequest)(nil),                    // 13: argon.v1.CopyMachineRequest
+	(*CopyMachineResponse)(nil),                   // 14: argon.v1.CopyMachineResponse
+	(*CheckpointMachineRequest)(nil),              // 15: argon.v1.CheckpointMachineRequest
+	(*CheckpointMachineResponse)(nil),             // 16: argon.v1.CheckpointMachineResponse
+	(*SuspendMachineRequest)(nil),                 // 17: argon.v1.SuspendMachineRequest
+	(*SuspendMachineResponse)(nil),                // 18: argon.v1.SuspendMachineResponse
+	(*ResumeMachineRequest)(nil),                  // 19: argon.v1.ResumeMachineRequest
+	(*ResumeMachineResponse)(nil),                 // 20: argon.v1.ResumeMachineResponse
+	(*CloneMachineRequest)(nil),                   // 21: argon.v1.CloneMachineRequest
+	(*CloneMachineResponse)(nil),                  // 22: argon.v1.CloneMachineResponse
+	(*MigrateMachineRequest)(nil),                 // 23: argon.v1.MigrateMachineRequest
+	(*MigrateMachineResponse)(nil),                // 24: argon.v1.MigrateMachineResponse
+	(*CancelMigrationRequest)(nil),                // 25: argon.v1.CancelMigrationRequest
+	(*CancelMigrationResponse)(nil),               // 26: argon.v1.CancelMigrationResponse
+	(*SetCloudInitRequest)(nil),                   // 27: argon.v1.SetCloudInitRequest
+	(*SetCloudInitResponse)(nil),                  // 28: argon.v1.SetCloudInitResponse
+	(*ReadConsoleLogRequest)(nil),                 // 29: argon.v1.ReadConsoleLogRequest
+	(*ReadConsoleLogResponse)(nil),                // 30: argon.v1.ReadConsoleLogResponse
+	(*ConsoleRequest)(nil),                        // 31: argon.v1.ConsoleRequest
+	(*ConsoleResponse)(nil),                       // 32: argon.v1.ConsoleResponse
+	(*DisplayRequest)(nil),                        // 33: argon.v1.DisplayRequest
+	(*DisplayResponse)(nil),                       // 34: argon.v1.DisplayResponse
+	(*ScreenshotRequest)(nil),                     // 35: argon.v1.ScreenshotRequest
+	(*ScreenshotResponse)(nil),                    // 36: argon.v1.ScreenshotResponse
+	(*QuiesceMachineRequest)(nil),                 // 37: argon.v1.QuiesceMachineRequest
+	(*QuiesceMachineResponse)(nil),                // 38: argon.v1.QuiesceMachineResponse
+	(*ImportMachineRequest)(nil),                  // 39: argon.v1.ImportMachineRequest
+	(*ImportMachineResponse)(nil),                 // 40: argon.v1.ImportMachineResponse
+	(*ExportMachineRequest)(nil),                  // 41: argon.v1.ExportMachineRequest
+	(*ExportMachineResponse)(nil),                 // 42: argon.v1.ExportMachineResponse
+	(*CreateMachineFromUrlRequest)(nil),           // 43: argon.v1.CreateMachineFromUrlRequest
+	(*CreateMachineFromUrlResponse)(nil),          // 44: argon.v1.CreateMachineFromUrlResponse
+	(*ConvertMachineDefinitionRequest)(nil),       // 45: argon.v1.ConvertMachineDefinitionRequest
+	(*ConvertMachineDefinitionResponse)(nil),      // 46: argon.v1.ConvertMachineDefinitionResponse
+	(*MigrationTarget)(nil),                       // 47: argon.v1.MigrationTarget
+	(*ListMigrationTargetsRequest)(nil),           // 48: argon.v1.ListMigrationTargetsRequest
+	(*ListMigrationTargetsResponse)(nil),          // 49: argon.v1.ListMigrationTargetsResponse
+	(*ImportMachineRequest_File)(nil),             // 50: argon.v1.ImportMachineRequest.File
+	(*ConvertMachineDefinitionResponse_Disk)(nil), // 51: argon.v1.ConvertMachineDefinitionResponse.Disk
+	(BootFrom)(0),                                 // 52: argon.v1.BootFrom
+	(*Machine)(nil),                               // 53: argon.v1.Machine
+	(*Hint)(nil),                                  // 54: argon.v1.Hint
+	(*CheckpointView)(nil),                        // 55: argon.v1.CheckpointView
+	(*durationpb.Duration)(nil),                   // 56: google.protobuf.Duration
+	(*CloudInit)(nil),                             // 57: argon.v1.CloudInit
+	(*MachineSpec)(nil),                           // 58: argon.v1.MachineSpec
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
-	69, // 0: argon.v1.MachineView.machine:type_name -> argon.v1.Machine
-	70, // 1: argon.v1.MachineView.hints:type_name -> argon.v1.Hint
-	71, // 2: argon.v1.CreateMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	64, // 3: argon.v1.CreateMachineRequest.labels:type_name -> argon.v1.CreateMachineRequest.LabelsEntry
-	72, // 4: argon.v1.CreateMachineRequest.volumes:type_name -> argon.v1.AppVolume
-	73, // 5: argon.v1.CreateMachineRequest.storage:type_name -> argon.v1.Storage
-	1,  // 6: argon.v1.CreateMachineResponse.machine:type_name -> argon.v1.MachineView
-	74, // 7: argon.v1.ListMachinesRequest.states:type_name -> argon.v1.MachineState
-	65, // 8: argon.v1.ListMachinesRequest.labels:type_name -> argon.v1.ListMachinesRequest.LabelsEntry
-	1,  // 9: argon.v1.ListMachinesResponse.machines:type_name -> argon.v1.MachineView
-	1,  // 10: argon.v1.GetMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 11: argon.v1.WatchMachineResponse.machine:type_name -> argon.v1.MachineView
-	75, // 12: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
-	1,  // 13: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 14: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 15: argon.v1.PauseMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 16: argon.v1.UnpauseMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 17: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 18: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 19: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.MachineView
-	70, // 20: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
-	71, // 21: argon.v1.SetMachineRequest.spec:type_name -> argon.v1.MachineSpec
-	76, // 22: argon.v1.SetMachineRequest.update_mask:type_name -> google.protobuf.FieldMask
-	77, // 23: argon.v1.SetMachineRequest.publish:type_name -> argon.v1.PublishedPort
-	66, // 24: argon.v1.SetMachineRequest.labels:type_name -> argon.v1.SetMachineRequest.LabelsEntry
-	78, // 25: argon.v1.SetMachineRequest.join_networks:type_name -> argon.v1.NetworkInterface
-	56, // 26: argon.v1.SetMachineRequest.create_disks:type_name -> argon.v1.NewDisk
-	1,  // 27: argon.v1.SetMachineResponse.machine:type_name -> argon.v1.MachineView
-	79, // 28: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
-	1,  // 29: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 30: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 31: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.MachineView
-	80, // 32: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
-	1,  // 33: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.MachineView
-	1,  // 34: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.MachineView
-	81, // 35: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
-	1,  // 36: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.MachineView
-	2,  // 37: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	67, // 38: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
-	1,  // 39: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.MachineView
-	70, // 40: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
-	73, // 41: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
-	2,  // 42: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.CreateMachineRequest
-	3,  // 43: argon.v1.CreateMachineFromUrlResponse.result:type_name -> argon.v1.CreateMachineResponse
-	0,  // 44: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
-	71, // 45: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
-	68, // 46: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
-	61, // 47: argon.v1.ListMigrationTargetsResponse.targets:type_name -> argon.v1.MigrationTarget
-	2,  // 48: argon.v1.MachineService.CreateMachine:input_type -> argon.v1.CreateMachineRequest
-	4,  // 49: argon.v1.MachineService.ListMachines:input_type -> argon.v1.ListMachinesRequest
-	6,  // 50: argon.v1.MachineService.GetMachine:input_type -> argon.v1.GetMachineRequest
-	8,  // 51: argon.v1.MachineService.WatchMachine:input_type -> argon.v1.WatchMachineRequest
-	10, // 52: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
-	12, // 53: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
-	14, // 54: argon.v1.MachineService.RemoveMachine:input_type -> argon.v1.RemoveMachineRequest
-	36, // 55: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
-	38, // 56: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
-	40, // 57: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
-	26, // 58: argon.v1.MachineService.SetMachine:input_type -> argon.v1.SetMachineRequest
-	16, // 59: argon.v1.MachineService.PauseMachine:input_type -> argon.v1.PauseMachineRequest
-	18, // 60: argon.v1.MachineService.UnpauseMachine:input_type -> argon.v1.UnpauseMachineRequest
-	20, // 61: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
-	22, // 62: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
-	24, // 63: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
-	28, // 64: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
-	30, // 65: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
-	32, // 66: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
-	34, // 67: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
-	44, // 68: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	42, // 69: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	46, // 70: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	48, // 71: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	50, // 72: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	52, // 73: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	54, // 74: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	57, // 75: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
-	59, // 76: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
-	62, // 77: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
-	3,  // 78: argon.v1.MachineService.CreateMachine:output_type -> argon.v1.CreateMachineResponse
-	5,  // 79: argon.v1.MachineService.ListMachines:output_type -> argon.v1.ListMachinesResponse
-	7,  // 80: argon.v1.MachineService.GetMachine:output_type -> argon.v1.GetMachineResponse
-	9,  // 81: argon.v1.MachineService.WatchMachine:output_type -> argon.v1.WatchMachineResponse
-	11, // 82: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	13, // 83: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	15, // 84: argon.v1.MachineService.RemoveMachine:output_type -> argon.v1.RemoveMachineResponse
-	37, // 85: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	39, // 86: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	41, // 87: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	27, // 88: argon.v1.MachineService.SetMachine:output_type -> argon.v1.SetMachineResponse
-	17, // 89: argon.v1.MachineService.PauseMachine:output_type -> argon.v1.PauseMachineResponse
-	19, // 90: argon.v1.MachineService.UnpauseMachine:output_type -> argon.v1.UnpauseMachineResponse
-	21, // 91: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	23, // 92: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	25, // 93: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	29, // 94: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	31, // 95: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	33, // 96: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	35, // 97: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	45, // 98: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	43, // 99: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	47, // 100: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	49, // 101: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	51, // 102: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	53, // 103: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	55, // 104: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	58, // 105: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
-	60, // 106: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
-	63, // 107: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
-	78, // [78:108] is the sub-list for method output_type
-	48, // [48:78] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	52, // 0: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
+	53, // 1: argon.v1.StartMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 2: argon.v1.StopMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 3: argon.v1.PauseMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 4: argon.v1.UnpauseMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 5: argon.v1.ResetMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 6: argon.v1.RestartMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 7: argon.v1.CopyMachineResponse.machine:type_name -> argon.v1.Machine
+	54, // 8: argon.v1.CopyMachineResponse.hints:type_name -> argon.v1.Hint
+	55, // 9: argon.v1.CheckpointMachineResponse.checkpoint:type_name -> argon.v1.CheckpointView
+	53, // 10: argon.v1.SuspendMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 11: argon.v1.ResumeMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 12: argon.v1.CloneMachineResponse.machine:type_name -> argon.v1.Machine
+	56, // 13: argon.v1.MigrateMachineRequest.timeout:type_name -> google.protobuf.Duration
+	53, // 14: argon.v1.MigrateMachineResponse.machine:type_name -> argon.v1.Machine
+	53, // 15: argon.v1.CancelMigrationResponse.machine:type_name -> argon.v1.Machine
+	57, // 16: argon.v1.SetCloudInitRequest.cloud_init:type_name -> argon.v1.CloudInit
+	53, // 17: argon.v1.SetCloudInitResponse.machine:type_name -> argon.v1.Machine
+	53, // 18: argon.v1.ImportMachineRequest.machine:type_name -> argon.v1.Machine
+	50, // 19: argon.v1.ImportMachineRequest.file:type_name -> argon.v1.ImportMachineRequest.File
+	53, // 20: argon.v1.ImportMachineResponse.machine:type_name -> argon.v1.Machine
+	54, // 21: argon.v1.ImportMachineResponse.hints:type_name -> argon.v1.Hint
+	53, // 22: argon.v1.CreateMachineFromUrlRequest.machine:type_name -> argon.v1.Machine
+	53, // 23: argon.v1.CreateMachineFromUrlResponse.machine:type_name -> argon.v1.Machine
+	0,  // 24: argon.v1.ConvertMachineDefinitionRequest.format:type_name -> argon.v1.DefinitionFormat
+	58, // 25: argon.v1.ConvertMachineDefinitionResponse.spec:type_name -> argon.v1.MachineSpec
+	51, // 26: argon.v1.ConvertMachineDefinitionResponse.disks:type_name -> argon.v1.ConvertMachineDefinitionResponse.Disk
+	47, // 27: argon.v1.ListMigrationTargetsResponse.targets:type_name -> argon.v1.MigrationTarget
+	1,  // 28: argon.v1.MachineService.StartMachine:input_type -> argon.v1.StartMachineRequest
+	3,  // 29: argon.v1.MachineService.StopMachine:input_type -> argon.v1.StopMachineRequest
+	23, // 30: argon.v1.MachineService.MigrateMachine:input_type -> argon.v1.MigrateMachineRequest
+	25, // 31: argon.v1.MachineService.CancelMigration:input_type -> argon.v1.CancelMigrationRequest
+	27, // 32: argon.v1.MachineService.SetCloudInit:input_type -> argon.v1.SetCloudInitRequest
+	5,  // 33: argon.v1.MachineService.PauseMachine:input_type -> argon.v1.PauseMachineRequest
+	7,  // 34: argon.v1.MachineService.UnpauseMachine:input_type -> argon.v1.UnpauseMachineRequest
+	9,  // 35: argon.v1.MachineService.ResetMachine:input_type -> argon.v1.ResetMachineRequest
+	11, // 36: argon.v1.MachineService.RestartMachine:input_type -> argon.v1.RestartMachineRequest
+	13, // 37: argon.v1.MachineService.CopyMachine:input_type -> argon.v1.CopyMachineRequest
+	15, // 38: argon.v1.MachineService.CheckpointMachine:input_type -> argon.v1.CheckpointMachineRequest
+	17, // 39: argon.v1.MachineService.SuspendMachine:input_type -> argon.v1.SuspendMachineRequest
+	19, // 40: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
+	21, // 41: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
+	31, // 42: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
+	29, // 43: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	33, // 44: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	35, // 45: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	37, // 46: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	39, // 47: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	41, // 48: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	43, // 49: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	45, // 50: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	48, // 51: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
+	2,  // 52: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	4,  // 53: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	24, // 54: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	26, // 55: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	28, // 56: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	6,  // 57: argon.v1.MachineService.PauseMachine:output_type -> argon.v1.PauseMachineResponse
+	8,  // 58: argon.v1.MachineService.UnpauseMachine:output_type -> argon.v1.UnpauseMachineResponse
+	10, // 59: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	12, // 60: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	14, // 61: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	16, // 62: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	18, // 63: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	20, // 64: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	22, // 65: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	32, // 66: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	30, // 67: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	34, // 68: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	36, // 69: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	38, // 70: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	40, // 71: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	42, // 72: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	44, // 73: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	46, // 74: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	49, // 75: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
+	52, // [52:76] is the sub-list for method output_type
+	28, // [28:52] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_service_proto_init() }
@@ -4648,11 +3332,7 @@ func file_argon_v1_machine_service_proto_init() {
 	file_argon_v1_error_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_permission_proto_init()
-	file_argon_v1_app_proto_init()
-	file_argon_v1_volume_proto_init()
-	file_argon_v1_machine_service_proto_msgTypes[0].OneofWrappers = []any{}
-	file_argon_v1_machine_service_proto_msgTypes[25].OneofWrappers = []any{}
-	file_argon_v1_machine_service_proto_msgTypes[51].OneofWrappers = []any{
+	file_argon_v1_machine_service_proto_msgTypes[38].OneofWrappers = []any{
 		(*ImportMachineRequest_Machine)(nil),
 		(*ImportMachineRequest_File_)(nil),
 		(*ImportMachineRequest_Data)(nil),
@@ -4663,7 +3343,7 @@ func file_argon_v1_machine_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_service_proto_rawDesc), len(file_argon_v1_machine_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   68,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -41,6 +41,13 @@ type Resource struct {
 	//	*Resource_User
 	//	*Resource_BackupTarget
 	//	*Resource_Secret
+	//	*Resource_Store
+	//	*Resource_Image
+	//	*Resource_Volume
+	//	*Resource_Machine
+	//	*Resource_App
+	//	*Resource_Share
+	//	*Resource_Registry
 	Kind          isResource_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -182,6 +189,69 @@ func (x *Resource) GetSecret() *Secret {
 	return nil
 }
 
+func (x *Resource) GetStore() *Store {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Store); ok {
+			return x.Store
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetImage() *Image {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Image); ok {
+			return x.Image
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetVolume() *Volume {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Volume); ok {
+			return x.Volume
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetMachine() *Machine {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Machine); ok {
+			return x.Machine
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetApp() *App {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_App); ok {
+			return x.App
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetShare() *Share {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Share); ok {
+			return x.Share
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetRegistry() *Registry {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Registry); ok {
+			return x.Registry
+		}
+	}
+	return nil
+}
+
 type isResource_Kind interface {
 	isResource_Kind()
 }
@@ -230,6 +300,34 @@ type Resource_Secret struct {
 	Secret *Secret `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
 }
 
+type Resource_Store struct {
+	Store *Store `protobuf:"bytes,12,opt,name=store,proto3,oneof"`
+}
+
+type Resource_Image struct {
+	Image *Image `protobuf:"bytes,13,opt,name=image,proto3,oneof"`
+}
+
+type Resource_Volume struct {
+	Volume *Volume `protobuf:"bytes,14,opt,name=volume,proto3,oneof"`
+}
+
+type Resource_Machine struct {
+	Machine *Machine `protobuf:"bytes,15,opt,name=machine,proto3,oneof"`
+}
+
+type Resource_App struct {
+	App *App `protobuf:"bytes,16,opt,name=app,proto3,oneof"`
+}
+
+type Resource_Share struct {
+	Share *Share `protobuf:"bytes,17,opt,name=share,proto3,oneof"`
+}
+
+type Resource_Registry struct {
+	Registry *Registry `protobuf:"bytes,18,opt,name=registry,proto3,oneof"`
+}
+
 func (*Resource_DevicePool) isResource_Kind() {}
 
 func (*Resource_BackupPolicy) isResource_Kind() {}
@@ -251,6 +349,20 @@ func (*Resource_User) isResource_Kind() {}
 func (*Resource_BackupTarget) isResource_Kind() {}
 
 func (*Resource_Secret) isResource_Kind() {}
+
+func (*Resource_Store) isResource_Kind() {}
+
+func (*Resource_Image) isResource_Kind() {}
+
+func (*Resource_Volume) isResource_Kind() {}
+
+func (*Resource_Machine) isResource_Kind() {}
+
+func (*Resource_App) isResource_Kind() {}
+
+func (*Resource_Share) isResource_Kind() {}
+
+func (*Resource_Registry) isResource_Kind() {}
 
 type GetResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -358,7 +470,10 @@ type ListResourcesRequest struct {
 	// The maximum number of results per page, at most 1000. 0 returns all results.
 	PageSize uint32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
-	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// List only the resources in which each of these fields has one of the comma-separated values, as in
+	// {"status.state": "running,starting"}. A list matches if one of its elements does.
+	Filter        map[string]string `protobuf:"bytes,6,rep,name=filter,proto3" json:"filter,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -428,6 +543,13 @@ func (x *ListResourcesRequest) GetPageToken() string {
 	return ""
 }
 
+func (x *ListResourcesRequest) GetFilter() map[string]string {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
 type ListResourcesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Resources []*Resource            `protobuf:"bytes,1,rep,name=resources,proto3" json:"resources,omitempty"`
@@ -483,10 +605,13 @@ func (x *ListResourcesResponse) GetNextPageToken() string {
 
 // WatchResourcesRequest selects resources as ListResourcesRequest does.
 type WatchResourcesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	NamePrefix    string                 `protobuf:"bytes,2,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	Selector      map[string]string      `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Kind       string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	NamePrefix string                 `protobuf:"bytes,2,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
+	Selector   map[string]string      `protobuf:"bytes,3,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Filter     map[string]string      `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Watch one resource instead. The stream ends with not_found once no resource has this name.
+	Name          string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -540,6 +665,20 @@ func (x *WatchResourcesRequest) GetSelector() map[string]string {
 		return x.Selector
 	}
 	return nil
+}
+
+func (x *WatchResourcesRequest) GetFilter() map[string]string {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *WatchResourcesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 type WatchResourcesResponse struct {
@@ -713,8 +852,8 @@ type UpdateResourceRequest struct {
 	// meta.name selects the resource. If meta.revision is set, the call fails if a user has changed the
 	// resource since that revision.
 	Resource *Resource `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
-	// The fields to replace, such as "spec", "spec.description" or "meta.labels". If the mask is
-	// empty, the populated fields are replaced.
+	// The fields to replace, such as "spec", "spec.description", "meta.labels" or "meta.labels.KEY". If the
+	// mask is empty, the populated fields are replaced.
 	UpdateMask   *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	RequestId    string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	ValidateOnly bool                   `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -794,9 +933,11 @@ type UpdateResourceResponse struct {
 	Resource *Resource              `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	Warnings []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The new revision of each running app whose rolling update the call has started, by name.
-	UpdatedApps   map[string]uint32 `protobuf:"bytes,3,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UpdatedApps map[string]uint32 `protobuf:"bytes,3,rep,name=updated_apps,json=updatedApps,proto3" json:"updated_apps,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The changes that take effect at the next start of a machine, one line each.
+	PendingRestart []string `protobuf:"bytes,4,rep,name=pending_restart,json=pendingRestart,proto3" json:"pending_restart,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateResourceResponse) Reset() {
@@ -850,14 +991,34 @@ func (x *UpdateResourceResponse) GetUpdatedApps() map[string]uint32 {
 	return nil
 }
 
+func (x *UpdateResourceResponse) GetPendingRestart() []string {
+	if x != nil {
+		return x.PendingRestart
+	}
+	return nil
+}
+
 type DeleteResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// If set, the call fails if a user has changed the resource since this revision.
-	Revision      int64  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	RequestId     string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	ValidateOnly  bool   `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	Revision     int64  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	RequestId    string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	ValidateOnly bool   `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// Delete the resource even if it is running.
+	Force bool `protobuf:"varint,6,opt,name=force,proto3" json:"force,omitempty"`
+	// The data losses that the caller accepts. If the deletion would destroy anything that is not listed here, it is
+	// refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the entries to add.
+	AcceptedLosses []string `protobuf:"bytes,7,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
+	// Accept all losses without listing them. This does not override deletion protection.
+	AcceptLoss bool `protobuf:"varint,8,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
+	// For a machine: keep the disks that were created with it.
+	KeepVolumes bool `protobuf:"varint,9,opt,name=keep_volumes,json=keepVolumes,proto3" json:"keep_volumes,omitempty"`
+	// For an image: first flatten the volumes that are based on it. The image remains until then.
+	Flatten bool `protobuf:"varint,10,opt,name=flatten,proto3" json:"flatten,omitempty"`
+	// For a store or a share: leave behind the data that cannot be erased. Use it if a Ceph cluster is permanently lost.
+	Abandon       bool `protobuf:"varint,11,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -927,8 +1088,54 @@ func (x *DeleteResourceRequest) GetValidateOnly() bool {
 	return false
 }
 
+func (x *DeleteResourceRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+func (x *DeleteResourceRequest) GetAcceptedLosses() []string {
+	if x != nil {
+		return x.AcceptedLosses
+	}
+	return nil
+}
+
+func (x *DeleteResourceRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
+	}
+	return false
+}
+
+func (x *DeleteResourceRequest) GetKeepVolumes() bool {
+	if x != nil {
+		return x.KeepVolumes
+	}
+	return false
+}
+
+func (x *DeleteResourceRequest) GetFlatten() bool {
+	if x != nil {
+		return x.Flatten
+	}
+	return false
+}
+
+func (x *DeleteResourceRequest) GetAbandon() bool {
+	if x != nil {
+		return x.Abandon
+	}
+	return false
+}
+
 type DeleteResourceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of the workload's volumes that were not created with it, and remain.
+	KeptVolumes []string `protobuf:"bytes,1,rep,name=kept_volumes,json=keptVolumes,proto3" json:"kept_volumes,omitempty"`
+	// The names of the volumes whose flattening the deletion is waiting for.
+	WaitsFor      []string `protobuf:"bytes,2,rep,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -963,11 +1170,25 @@ func (*DeleteResourceResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_resource_service_proto_rawDescGZIP(), []int{12}
 }
 
+func (x *DeleteResourceResponse) GetKeptVolumes() []string {
+	if x != nil {
+		return x.KeptVolumes
+	}
+	return nil
+}
+
+func (x *DeleteResourceResponse) GetWaitsFor() []string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return nil
+}
+
 var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a google/protobuf/field_mask.proto\"\xcc\x04\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\xf7\x06\n" +
 	"\bResource\x127\n" +
 	"\vdevice_pool\x18\x01 \x01(\v2\x14.argon.v1.DevicePoolH\x00R\n" +
 	"devicePool\x12=\n" +
@@ -982,13 +1203,20 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x04user\x18\t \x01(\v2\x0e.argon.v1.UserH\x00R\x04user\x12=\n" +
 	"\rbackup_target\x18\n" +
 	" \x01(\v2\x16.argon.v1.BackupTargetH\x00R\fbackupTarget\x12*\n" +
-	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secretB\x06\n" +
+	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12'\n" +
+	"\x05store\x18\f \x01(\v2\x0f.argon.v1.StoreH\x00R\x05store\x12'\n" +
+	"\x05image\x18\r \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12*\n" +
+	"\x06volume\x18\x0e \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12-\n" +
+	"\amachine\x18\x0f \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
+	"\x03app\x18\x10 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12'\n" +
+	"\x05share\x18\x11 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x120\n" +
+	"\bregistry\x18\x12 \x01(\v2\x12.argon.v1.RegistryH\x00R\bregistryB\x06\n" +
 	"\x04kind\"<\n" +
 	"\x12GetResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"E\n" +
 	"\x13GetResourceResponse\x12.\n" +
-	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\"\x8e\x02\n" +
+	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\"\x8d\x03\n" +
 	"\x14ListResourcesRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1f\n" +
 	"\vname_prefix\x18\x02 \x01(\tR\n" +
@@ -996,19 +1224,28 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\bselector\x18\x03 \x03(\v2,.argon.v1.ListResourcesRequest.SelectorEntryR\bselector\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\x1a;\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x12B\n" +
+	"\x06filter\x18\x06 \x03(\v2*.argon.v1.ListResourcesRequest.FilterEntryR\x06filter\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
+	"\vFilterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
 	"\x15ListResourcesResponse\x120\n" +
 	"\tresources\x18\x01 \x03(\v2\x12.argon.v1.ResourceR\tresources\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xd4\x01\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xe8\x02\n" +
 	"\x15WatchResourcesRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1f\n" +
 	"\vname_prefix\x18\x02 \x01(\tR\n" +
 	"namePrefix\x12I\n" +
-	"\bselector\x18\x03 \x03(\v2-.argon.v1.WatchResourcesRequest.SelectorEntryR\bselector\x1a;\n" +
+	"\bselector\x18\x03 \x03(\v2-.argon.v1.WatchResourcesRequest.SelectorEntryR\bselector\x12C\n" +
+	"\x06filter\x18\x04 \x03(\v2+.argon.v1.WatchResourcesRequest.FilterEntryR\x06filter\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
+	"\vFilterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"k\n" +
 	"\x16WatchResourcesResponse\x120\n" +
@@ -1030,27 +1267,38 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12#\n" +
 	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\x12\x19\n" +
-	"\bnew_name\x18\x05 \x01(\tR\anewName\"\xfa\x01\n" +
+	"\bnew_name\x18\x05 \x01(\tR\anewName\"\xa3\x02\n" +
 	"\x16UpdateResourceResponse\x12.\n" +
 	"\bresource\x18\x01 \x01(\v2\x12.argon.v1.ResourceR\bresource\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12T\n" +
-	"\fupdated_apps\x18\x03 \x03(\v21.argon.v1.UpdateResourceResponse.UpdatedAppsEntryR\vupdatedApps\x1a>\n" +
+	"\fupdated_apps\x18\x03 \x03(\v21.argon.v1.UpdateResourceResponse.UpdatedAppsEntryR\vupdatedApps\x12'\n" +
+	"\x0fpending_restart\x18\x04 \x03(\tR\x0ependingRestart\x1a>\n" +
 	"\x10UpdatedAppsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x9f\x01\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xd6\x02\n" +
 	"\x15DeleteResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12#\n" +
-	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\"\x18\n" +
-	"\x16DeleteResourceResponse2\xa1\x05\n" +
-	"\x0fResourceService\x12d\n" +
-	"\vGetResource\x12\x1c.argon.v1.GetResourceRequest\x1a\x1d.argon.v1.GetResourceResponse\"\x18\x8a\xb5\x18\x14\n" +
-	"\bresource\x10\x01\x18\x018\x04@\x01H\x01\x12j\n" +
-	"\rListResources\x12\x1e.argon.v1.ListResourcesRequest\x1a\x1f.argon.v1.ListResourcesResponse\"\x18\x8a\xb5\x18\x14\n" +
-	"\bresource\x10\x01\x18\x018\x04@\x01H\x01\x12o\n" +
+	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\x12\x14\n" +
+	"\x05force\x18\x06 \x01(\bR\x05force\x12'\n" +
+	"\x0faccepted_losses\x18\a \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
+	"\vaccept_loss\x18\b \x01(\bR\n" +
+	"acceptLoss\x12!\n" +
+	"\fkeep_volumes\x18\t \x01(\bR\vkeepVolumes\x12\x18\n" +
+	"\aflatten\x18\n" +
+	" \x01(\bR\aflatten\x12\x18\n" +
+	"\aabandon\x18\v \x01(\bR\aabandon\"X\n" +
+	"\x16DeleteResourceResponse\x12!\n" +
+	"\fkept_volumes\x18\x01 \x03(\tR\vkeptVolumes\x12\x1b\n" +
+	"\twaits_for\x18\x02 \x03(\tR\bwaitsFor2\xa5\x05\n" +
+	"\x0fResourceService\x12f\n" +
+	"\vGetResource\x12\x1c.argon.v1.GetResourceRequest\x1a\x1d.argon.v1.GetResourceResponse\"\x1a\x8a\xb5\x18\x16\n" +
+	"\bresource\x10\x01\x18\x01 \x018\x04@\x01H\x01\x12l\n" +
+	"\rListResources\x12\x1e.argon.v1.ListResourcesRequest\x1a\x1f.argon.v1.ListResourcesResponse\"\x1a\x8a\xb5\x18\x16\n" +
+	"\bresource\x10\x01\x18\x01 \x018\x04@\x01H\x01\x12o\n" +
 	"\x0eWatchResources\x12\x1f.argon.v1.WatchResourcesRequest\x1a .argon.v1.WatchResourcesResponse\"\x18\x8a\xb5\x18\x14\n" +
 	"\bresource\x10\x01\x18\x018\x04@\x01H\x010\x01\x12m\n" +
 	"\x0eCreateResource\x12\x1f.argon.v1.CreateResourceRequest\x1a .argon.v1.CreateResourceResponse\"\x18\x8a\xb5\x18\x14\n" +
@@ -1072,7 +1320,7 @@ func file_argon_v1_resource_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_resource_service_proto_rawDescData
 }
 
-var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_argon_v1_resource_service_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*Resource)(nil),               // 0: argon.v1.Resource
 	(*GetResourceRequest)(nil),     // 1: argon.v1.GetResourceRequest
@@ -1088,61 +1336,79 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*DeleteResourceRequest)(nil),  // 11: argon.v1.DeleteResourceRequest
 	(*DeleteResourceResponse)(nil), // 12: argon.v1.DeleteResourceResponse
 	nil,                            // 13: argon.v1.ListResourcesRequest.SelectorEntry
-	nil,                            // 14: argon.v1.WatchResourcesRequest.SelectorEntry
-	nil,                            // 15: argon.v1.UpdateResourceResponse.UpdatedAppsEntry
-	(*DevicePool)(nil),             // 16: argon.v1.DevicePool
-	(*BackupPolicy)(nil),           // 17: argon.v1.BackupPolicy
-	(*Group)(nil),                  // 18: argon.v1.Group
-	(*Network)(nil),                // 19: argon.v1.Network
-	(*FirewallRule)(nil),           // 20: argon.v1.FirewallRule
-	(*FloatingIP)(nil),             // 21: argon.v1.FloatingIP
-	(*Notifier)(nil),               // 22: argon.v1.Notifier
-	(*Project)(nil),                // 23: argon.v1.Project
-	(*User)(nil),                   // 24: argon.v1.User
-	(*BackupTarget)(nil),           // 25: argon.v1.BackupTarget
-	(*Secret)(nil),                 // 26: argon.v1.Secret
-	(*fieldmaskpb.FieldMask)(nil),  // 27: google.protobuf.FieldMask
+	nil,                            // 14: argon.v1.ListResourcesRequest.FilterEntry
+	nil,                            // 15: argon.v1.WatchResourcesRequest.SelectorEntry
+	nil,                            // 16: argon.v1.WatchResourcesRequest.FilterEntry
+	nil,                            // 17: argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	(*DevicePool)(nil),             // 18: argon.v1.DevicePool
+	(*BackupPolicy)(nil),           // 19: argon.v1.BackupPolicy
+	(*Group)(nil),                  // 20: argon.v1.Group
+	(*Network)(nil),                // 21: argon.v1.Network
+	(*FirewallRule)(nil),           // 22: argon.v1.FirewallRule
+	(*FloatingIP)(nil),             // 23: argon.v1.FloatingIP
+	(*Notifier)(nil),               // 24: argon.v1.Notifier
+	(*Project)(nil),                // 25: argon.v1.Project
+	(*User)(nil),                   // 26: argon.v1.User
+	(*BackupTarget)(nil),           // 27: argon.v1.BackupTarget
+	(*Secret)(nil),                 // 28: argon.v1.Secret
+	(*Store)(nil),                  // 29: argon.v1.Store
+	(*Image)(nil),                  // 30: argon.v1.Image
+	(*Volume)(nil),                 // 31: argon.v1.Volume
+	(*Machine)(nil),                // 32: argon.v1.Machine
+	(*App)(nil),                    // 33: argon.v1.App
+	(*Share)(nil),                  // 34: argon.v1.Share
+	(*Registry)(nil),               // 35: argon.v1.Registry
+	(*fieldmaskpb.FieldMask)(nil),  // 36: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
-	16, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
-	17, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
-	18, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
-	19, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
-	20, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
-	21, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
-	22, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
-	23, // 7: argon.v1.Resource.project:type_name -> argon.v1.Project
-	24, // 8: argon.v1.Resource.user:type_name -> argon.v1.User
-	25, // 9: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
-	26, // 10: argon.v1.Resource.secret:type_name -> argon.v1.Secret
-	0,  // 11: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 12: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	0,  // 13: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	14, // 14: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	0,  // 15: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 16: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 17: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 18: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	27, // 19: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 20: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	15, // 21: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
-	1,  // 22: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 23: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 24: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 25: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 26: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 27: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 28: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 29: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 30: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 31: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 32: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 33: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	28, // [28:34] is the sub-list for method output_type
-	22, // [22:28] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	18, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
+	19, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	20, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
+	21, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
+	22, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
+	23, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
+	24, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	25, // 7: argon.v1.Resource.project:type_name -> argon.v1.Project
+	26, // 8: argon.v1.Resource.user:type_name -> argon.v1.User
+	27, // 9: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
+	28, // 10: argon.v1.Resource.secret:type_name -> argon.v1.Secret
+	29, // 11: argon.v1.Resource.store:type_name -> argon.v1.Store
+	30, // 12: argon.v1.Resource.image:type_name -> argon.v1.Image
+	31, // 13: argon.v1.Resource.volume:type_name -> argon.v1.Volume
+	32, // 14: argon.v1.Resource.machine:type_name -> argon.v1.Machine
+	33, // 15: argon.v1.Resource.app:type_name -> argon.v1.App
+	34, // 16: argon.v1.Resource.share:type_name -> argon.v1.Share
+	35, // 17: argon.v1.Resource.registry:type_name -> argon.v1.Registry
+	0,  // 18: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 19: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	14, // 20: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
+	0,  // 21: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	15, // 22: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	16, // 23: argon.v1.WatchResourcesRequest.filter:type_name -> argon.v1.WatchResourcesRequest.FilterEntry
+	0,  // 24: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 25: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 26: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 27: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	36, // 28: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 29: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	17, // 30: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	1,  // 31: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 32: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 33: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 34: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 35: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 36: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 37: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 38: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 39: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 40: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 41: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 42: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	37, // [37:43] is the sub-list for method output_type
+	31, // [31:37] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1151,14 +1417,20 @@ func file_argon_v1_resource_service_proto_init() {
 		return
 	}
 	file_argon_v1_access_proto_init()
+	file_argon_v1_app_proto_init()
 	file_argon_v1_backup_proto_init()
 	file_argon_v1_device_pool_proto_init()
 	file_argon_v1_firewall_proto_init()
 	file_argon_v1_floating_ip_proto_init()
+	file_argon_v1_image_proto_init()
+	file_argon_v1_machine_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_notifier_service_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_secret_proto_init()
+	file_argon_v1_share_service_proto_init()
+	file_argon_v1_store_proto_init()
+	file_argon_v1_volume_proto_init()
 	file_argon_v1_resource_service_proto_msgTypes[0].OneofWrappers = []any{
 		(*Resource_DevicePool)(nil),
 		(*Resource_BackupPolicy)(nil),
@@ -1171,6 +1443,13 @@ func file_argon_v1_resource_service_proto_init() {
 		(*Resource_User)(nil),
 		(*Resource_BackupTarget)(nil),
 		(*Resource_Secret)(nil),
+		(*Resource_Store)(nil),
+		(*Resource_Image)(nil),
+		(*Resource_Volume)(nil),
+		(*Resource_Machine)(nil),
+		(*Resource_App)(nil),
+		(*Resource_Share)(nil),
+		(*Resource_Registry)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1178,7 +1457,7 @@ func file_argon_v1_resource_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_resource_service_proto_rawDesc), len(file_argon_v1_resource_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -39,6 +39,9 @@ const (
 	OnDelete_ON_DELETE_DROP OnDelete = 1
 	// The reference stays. If it is a name, it applies to a later resource with the same name.
 	OnDelete_ON_DELETE_KEEP OnDelete = 2
+	// The rules of the two kinds resolve the reference and guard its target, because they check more than the
+	// target's existence. For example, a disk must not belong to another machine.
+	OnDelete_ON_DELETE_BY_KIND OnDelete = 3
 )
 
 // Enum value maps for OnDelete.
@@ -47,11 +50,13 @@ var (
 		0: "ON_DELETE_UNSPECIFIED",
 		1: "ON_DELETE_DROP",
 		2: "ON_DELETE_KEEP",
+		3: "ON_DELETE_BY_KIND",
 	}
 	OnDelete_value = map[string]int32{
 		"ON_DELETE_UNSPECIFIED": 0,
 		"ON_DELETE_DROP":        1,
 		"ON_DELETE_KEEP":        2,
+		"ON_DELETE_BY_KIND":     3,
 	}
 )
 
@@ -91,7 +96,9 @@ type Kind struct {
 	// The scope and the role for creating, updating and deleting.
 	Write *Permission `protobuf:"bytes,3,opt,name=write,proto3" json:"write,omitempty"`
 	// Whether an update can change the name.
-	Renamable     bool `protobuf:"varint,4,opt,name=renamable,proto3" json:"renamable,omitempty"`
+	Renamable bool `protobuf:"varint,4,opt,name=renamable,proto3" json:"renamable,omitempty"`
+	// The fields of DeleteResourceRequest that apply only to some kinds, and apply to this one.
+	DeleteOptions []string `protobuf:"bytes,5,rep,name=delete_options,json=deleteOptions,proto3" json:"delete_options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +159,13 @@ func (x *Kind) GetRenamable() bool {
 		return x.Renamable
 	}
 	return false
+}
+
+func (x *Kind) GetDeleteOptions() []string {
+	if x != nil {
+		return x.DeleteOptions
+	}
+	return nil
 }
 
 type Reference struct {
@@ -281,6 +295,14 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "varint,50009,opt,name=vm_only",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50010,
+		Name:          "argon.v1.input_only",
+		Tag:           "varint,50010,opt,name=input_only",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -294,7 +316,7 @@ var (
 // Extension fields to descriptorpb.FieldOptions.
 var (
 	// Declares that a string in a spec is the name of a resource. The resource must exist when the name
-	// is added.
+	// is added. In a status, the option makes a filter fail on a name that does not exist.
 	//
 	// optional argon.v1.Reference refers_to = 50003;
 	E_RefersTo = &file_argon_v1_rules_proto_extTypes[1]
@@ -306,7 +328,8 @@ var (
 	//
 	// optional bool immutable = 50005;
 	E_Immutable = &file_argon_v1_rules_proto_extTypes[3]
-	// Declares that a field in a spec directs the creation. It is not stored, and an update cannot set it.
+	// Declares that a field in a spec directs the creation, so that an update cannot set another value. Responses
+	// have the field only if the kind can derive it.
 	//
 	// optional bool create_only = 50006;
 	E_CreateOnly = &file_argon_v1_rules_proto_extTypes[4]
@@ -323,26 +346,32 @@ var (
 	//
 	// optional bool vm_only = 50009;
 	E_VmOnly = &file_argon_v1_rules_proto_extTypes[7]
+	// Declares that a field in a spec directs one write, and is not stored. Documents cannot have such a field.
+	//
+	// optional bool input_only = 50010;
+	E_InputOnly = &file_argon_v1_rules_proto_extTypes[8]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
 
 const file_argon_v1_rules_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/rules.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a google/protobuf/descriptor.proto\"\x8e\x01\n" +
+	"\x14argon/v1/rules.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a google/protobuf/descriptor.proto\"\xb5\x01\n" +
 	"\x04Kind\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x04read\x18\x02 \x01(\v2\x14.argon.v1.PermissionR\x04read\x12*\n" +
 	"\x05write\x18\x03 \x01(\v2\x14.argon.v1.PermissionR\x05write\x12\x1c\n" +
-	"\trenamable\x18\x04 \x01(\bR\trenamable\"e\n" +
+	"\trenamable\x18\x04 \x01(\bR\trenamable\x12%\n" +
+	"\x0edelete_options\x18\x05 \x03(\tR\rdeleteOptions\"e\n" +
 	"\tReference\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12/\n" +
 	"\ton_delete\x18\x02 \x01(\x0e2\x12.argon.v1.OnDeleteR\bonDelete\x12\x13\n" +
-	"\x05by_id\x18\x03 \x01(\bR\x04byId*M\n" +
+	"\x05by_id\x18\x03 \x01(\bR\x04byId*d\n" +
 	"\bOnDelete\x12\x19\n" +
 	"\x15ON_DELETE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eON_DELETE_DROP\x10\x01\x12\x12\n" +
-	"\x0eON_DELETE_KEEP\x10\x02:E\n" +
+	"\x0eON_DELETE_KEEP\x10\x02\x12\x15\n" +
+	"\x11ON_DELETE_BY_KIND\x10\x03:E\n" +
 	"\x04kind\x12\x1f.google.protobuf.MessageOptions\x18҆\x03 \x01(\v2\x0e.argon.v1.KindR\x04kind:Q\n" +
 	"\trefers_to\x12\x1d.google.protobuf.FieldOptions\x18ӆ\x03 \x01(\v2\x13.argon.v1.ReferenceR\brefersTo:;\n" +
 	"\bcomputed\x12\x1d.google.protobuf.FieldOptions\x18Ԇ\x03 \x01(\bR\bcomputed:=\n" +
@@ -353,7 +382,9 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"secret_for\x12\x1d.google.protobuf.FieldOptions\x18׆\x03 \x01(\tR\tsecretFor:>\n" +
 	"\n" +
 	"needs_stop\x12\x1d.google.protobuf.FieldOptions\x18؆\x03 \x01(\bR\tneedsStop:8\n" +
-	"\avm_only\x12\x1d.google.protobuf.FieldOptions\x18ن\x03 \x01(\bR\x06vmOnlyB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\avm_only\x12\x1d.google.protobuf.FieldOptions\x18ن\x03 \x01(\bR\x06vmOnly:>\n" +
+	"\n" +
+	"input_only\x12\x1d.google.protobuf.FieldOptions\x18چ\x03 \x01(\bR\tinputOnlyB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -389,12 +420,13 @@ var file_argon_v1_rules_proto_depIdxs = []int32{
 	5,  // 8: argon.v1.secret_for:extendee -> google.protobuf.FieldOptions
 	5,  // 9: argon.v1.needs_stop:extendee -> google.protobuf.FieldOptions
 	5,  // 10: argon.v1.vm_only:extendee -> google.protobuf.FieldOptions
-	1,  // 11: argon.v1.kind:type_name -> argon.v1.Kind
-	2,  // 12: argon.v1.refers_to:type_name -> argon.v1.Reference
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	11, // [11:13] is the sub-list for extension type_name
-	3,  // [3:11] is the sub-list for extension extendee
+	5,  // 11: argon.v1.input_only:extendee -> google.protobuf.FieldOptions
+	1,  // 12: argon.v1.kind:type_name -> argon.v1.Kind
+	2,  // 13: argon.v1.refers_to:type_name -> argon.v1.Reference
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	12, // [12:14] is the sub-list for extension type_name
+	3,  // [3:12] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
 }
 
@@ -411,7 +443,7 @@ func file_argon_v1_rules_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   2,
-			NumExtensions: 8,
+			NumExtensions: 9,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

@@ -274,79 +274,6 @@ func (x *SecretValue) GetCiphertext() []byte {
 	return nil
 }
 
-// Registry describes how a project's images are pulled from a container registry.
-type Registry struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The host name, with an optional port.
-	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	// Empty for anonymous access.
-	Username string `protobuf:"bytes,2,opt,name=username,proto3" json:"username,omitempty"`
-	// CA certificates that are trusted for this registry, in addition to the system roots.
-	CaPem string `protobuf:"bytes,3,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
-	// Allow plain HTTP, which exposes the password and the images to the network.
-	PlainHttp     bool `protobuf:"varint,4,opt,name=plain_http,json=plainHttp,proto3" json:"plain_http,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Registry) Reset() {
-	*x = Registry{}
-	mi := &file_argon_v1_secret_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Registry) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Registry) ProtoMessage() {}
-
-func (x *Registry) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_secret_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Registry.ProtoReflect.Descriptor instead.
-func (*Registry) Descriptor() ([]byte, []int) {
-	return file_argon_v1_secret_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *Registry) GetHost() string {
-	if x != nil {
-		return x.Host
-	}
-	return ""
-}
-
-func (x *Registry) GetUsername() string {
-	if x != nil {
-		return x.Username
-	}
-	return ""
-}
-
-func (x *Registry) GetCaPem() string {
-	if x != nil {
-		return x.CaPem
-	}
-	return ""
-}
-
-func (x *Registry) GetPlainHttp() bool {
-	if x != nil {
-		return x.PlainHttp
-	}
-	return false
-}
-
 var File_argon_v1_secret_proto protoreflect.FileDescriptor
 
 const file_argon_v1_secret_proto_rawDesc = "" +
@@ -372,13 +299,7 @@ const file_argon_v1_secret_proto_rawDesc = "" +
 	"\x06key_id\x18\x03 \x01(\tR\x05keyId\x12#\n" +
 	"\n" +
 	"ciphertext\x18\x04 \x01(\fB\x03\x80\x01\x01R\n" +
-	"ciphertext\"p\n" +
-	"\bRegistry\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1a\n" +
-	"\busername\x18\x02 \x01(\tR\busername\x12\x15\n" +
-	"\x06ca_pem\x18\x03 \x01(\tR\x05caPem\x12\x1d\n" +
-	"\n" +
-	"plain_http\x18\x04 \x01(\bR\tplainHttpB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"ciphertextB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_secret_proto_rawDescOnce sync.Once
@@ -392,22 +313,21 @@ func file_argon_v1_secret_proto_rawDescGZIP() []byte {
 	return file_argon_v1_secret_proto_rawDescData
 }
 
-var file_argon_v1_secret_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_argon_v1_secret_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_argon_v1_secret_proto_goTypes = []any{
 	(*Secret)(nil),                // 0: argon.v1.Secret
 	(*SecretSpec)(nil),            // 1: argon.v1.SecretSpec
 	(*SecretStatus)(nil),          // 2: argon.v1.SecretStatus
 	(*SecretValue)(nil),           // 3: argon.v1.SecretValue
-	(*Registry)(nil),              // 4: argon.v1.Registry
-	(*Meta)(nil),                  // 5: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
+	(*Meta)(nil),                  // 4: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
 }
 var file_argon_v1_secret_proto_depIdxs = []int32{
-	5, // 0: argon.v1.Secret.meta:type_name -> argon.v1.Meta
+	4, // 0: argon.v1.Secret.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Secret.spec:type_name -> argon.v1.SecretSpec
 	2, // 2: argon.v1.Secret.status:type_name -> argon.v1.SecretStatus
-	6, // 3: argon.v1.SecretStatus.since:type_name -> google.protobuf.Timestamp
-	6, // 4: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
+	5, // 3: argon.v1.SecretStatus.since:type_name -> google.protobuf.Timestamp
+	5, // 4: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
 	5, // [5:5] is the sub-list for method output_type
 	5, // [5:5] is the sub-list for method input_type
 	5, // [5:5] is the sub-list for extension type_name
@@ -429,7 +349,7 @@ func file_argon_v1_secret_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_secret_proto_rawDesc), len(file_argon_v1_secret_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -23,6 +23,67 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Share is a file system that many workloads can mount at once. Deleting it also deletes its files and snapshots.
+type Share struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec          *ShareSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status        *ShareStatus           `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Share) Reset() {
+	*x = Share{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Share) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Share) ProtoMessage() {}
+
+func (x *Share) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Share.ProtoReflect.Descriptor instead.
+func (*Share) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *Share) GetMeta() *Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Share) GetSpec() *ShareSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Share) GetStatus() *ShareStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
 // ShareSpec is the desired configuration of a share.
 type ShareSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -41,14 +102,17 @@ type ShareSpec struct {
 	Export      *ShareExport `protobuf:"bytes,5,opt,name=export,proto3" json:"export,omitempty"`
 	// "mirror" or the name of a Store. For a new share, empty means the cluster's default store, or the
 	// store of the share that it is cloned from. It cannot be changed.
-	Store         string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
+	Store string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
+	// If both are set, the new share is a clone of this snapshot of another share.
+	SnapshotShare string `protobuf:"bytes,7,opt,name=snapshot_share,json=snapshotShare,proto3" json:"snapshot_share,omitempty"`
+	Snapshot      string `protobuf:"bytes,8,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShareSpec) Reset() {
 	*x = ShareSpec{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[0]
+	mi := &file_argon_v1_share_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -60,7 +124,7 @@ func (x *ShareSpec) String() string {
 func (*ShareSpec) ProtoMessage() {}
 
 func (x *ShareSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[0]
+	mi := &file_argon_v1_share_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -73,7 +137,7 @@ func (x *ShareSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareSpec.ProtoReflect.Descriptor instead.
 func (*ShareSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *ShareSpec) GetSizeBytes() uint64 {
@@ -118,306 +182,62 @@ func (x *ShareSpec) GetStore() string {
 	return ""
 }
 
-// ShareView is a share with its current state.
-type ShareView struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Meta  *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	Spec  *ShareSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The file server. Unset until the controller has created it.
-	FileServer *MachineView `protobuf:"bytes,3,opt,name=file_server,json=fileServer,proto3" json:"file_server,omitempty"`
-	// The names of the share's volume and network. In a Ceph store, the volume holds only the file
-	// server's recovery records.
-	Volume  string `protobuf:"bytes,4,opt,name=volume,proto3" json:"volume,omitempty"`
-	Network string `protobuf:"bytes,5,opt,name=network,proto3" json:"network,omitempty"`
-	// The share's IP addresses in its network, which never change.
-	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	// The addresses of the floating IPs that forward to the share.
-	FloatingIps []string `protobuf:"bytes,7,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
-	// Unset while the file server is not running.
-	Usage *ShareUsage `protobuf:"bytes,8,opt,name=usage,proto3" json:"usage,omitempty"`
-	// The workloads that have access, such as "app web" or "machine dev".
-	Users []string `protobuf:"bytes,9,rep,name=users,proto3" json:"users,omitempty"`
-	// The names of the share's snapshots, oldest first.
-	Snapshots []string `protobuf:"bytes,10,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
-	// A one-line reason why the share is not in its desired state.
-	Problem string `protobuf:"bytes,11,opt,name=problem,proto3" json:"problem,omitempty"`
-	// Set only for a share in a Ceph store.
-	Subvolume     *Subvolume `protobuf:"bytes,12,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ShareView) Reset() {
-	*x = ShareView{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ShareView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ShareView) ProtoMessage() {}
-
-func (x *ShareView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ShareView.ProtoReflect.Descriptor instead.
-func (*ShareView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *ShareView) GetMeta() *Meta {
-	if x != nil {
-		return x.Meta
-	}
-	return nil
-}
-
-func (x *ShareView) GetSpec() *ShareSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *ShareView) GetFileServer() *MachineView {
-	if x != nil {
-		return x.FileServer
-	}
-	return nil
-}
-
-func (x *ShareView) GetVolume() string {
-	if x != nil {
-		return x.Volume
-	}
-	return ""
-}
-
-func (x *ShareView) GetNetwork() string {
-	if x != nil {
-		return x.Network
-	}
-	return ""
-}
-
-func (x *ShareView) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
-	}
-	return nil
-}
-
-func (x *ShareView) GetFloatingIps() []string {
-	if x != nil {
-		return x.FloatingIps
-	}
-	return nil
-}
-
-func (x *ShareView) GetUsage() *ShareUsage {
-	if x != nil {
-		return x.Usage
-	}
-	return nil
-}
-
-func (x *ShareView) GetUsers() []string {
-	if x != nil {
-		return x.Users
-	}
-	return nil
-}
-
-func (x *ShareView) GetSnapshots() []string {
-	if x != nil {
-		return x.Snapshots
-	}
-	return nil
-}
-
-func (x *ShareView) GetProblem() string {
-	if x != nil {
-		return x.Problem
-	}
-	return ""
-}
-
-func (x *ShareView) GetSubvolume() *Subvolume {
-	if x != nil {
-		return x.Subvolume
-	}
-	return nil
-}
-
-type CreateShareRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Spec   *ShareSpec             `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	Labels map[string]string      `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// See Meta.deletion_protection.
-	DeletionProtection bool `protobuf:"varint,4,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	// If both are set, the new share is a clone of this snapshot of another share.
-	SnapshotShare string `protobuf:"bytes,5,opt,name=snapshot_share,json=snapshotShare,proto3" json:"snapshot_share,omitempty"`
-	Snapshot      string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateShareRequest) Reset() {
-	*x = CreateShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateShareRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateShareRequest) ProtoMessage() {}
-
-func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateShareRequest.ProtoReflect.Descriptor instead.
-func (*CreateShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateShareRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateShareRequest) GetSpec() *ShareSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *CreateShareRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *CreateShareRequest) GetDeletionProtection() bool {
-	if x != nil {
-		return x.DeletionProtection
-	}
-	return false
-}
-
-func (x *CreateShareRequest) GetSnapshotShare() string {
+func (x *ShareSpec) GetSnapshotShare() string {
 	if x != nil {
 		return x.SnapshotShare
 	}
 	return ""
 }
 
-func (x *CreateShareRequest) GetSnapshot() string {
+func (x *ShareSpec) GetSnapshot() string {
 	if x != nil {
 		return x.Snapshot
 	}
 	return ""
 }
 
-type CreateShareResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Share         *ShareView             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateShareResponse) Reset() {
-	*x = CreateShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateShareResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateShareResponse) ProtoMessage() {}
-
-func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateShareResponse.ProtoReflect.Descriptor instead.
-func (*CreateShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *CreateShareResponse) GetShare() *ShareView {
-	if x != nil {
-		return x.Share
-	}
-	return nil
-}
-
-type ListSharesRequest struct {
+// ShareStatus is the observed state of a share.
+type ShareStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix    string `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
+	// The file server. Unset until the controller has created it.
+	FileServer *Machine `protobuf:"bytes,1,opt,name=file_server,json=fileServer,proto3" json:"file_server,omitempty"`
+	// The names of the share's volume and network. In a Ceph store, the volume holds only the file
+	// server's recovery records.
+	Volume  string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	Network string `protobuf:"bytes,3,opt,name=network,proto3" json:"network,omitempty"`
+	// The share's IP addresses in its network, which never change.
+	Addresses []string `protobuf:"bytes,4,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The addresses of the floating IPs that forward to the share.
+	FloatingIps []string `protobuf:"bytes,5,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
+	// Unset while the file server is not running.
+	Usage *ShareUsage `protobuf:"bytes,6,opt,name=usage,proto3" json:"usage,omitempty"`
+	// The workloads that have access, such as "app web" or "machine dev".
+	Users []string `protobuf:"bytes,7,rep,name=users,proto3" json:"users,omitempty"`
+	// The names of the share's snapshots, oldest first.
+	Snapshots []string `protobuf:"bytes,8,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// A one-line reason why the share is not in its desired state.
+	Problem string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
+	// Set only for a share in a Ceph store.
+	Subvolume     *Subvolume `protobuf:"bytes,10,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListSharesRequest) Reset() {
-	*x = ListSharesRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[4]
+func (x *ShareStatus) Reset() {
+	*x = ShareStatus{}
+	mi := &file_argon_v1_share_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListSharesRequest) String() string {
+func (x *ShareStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListSharesRequest) ProtoMessage() {}
+func (*ShareStatus) ProtoMessage() {}
 
-func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[4]
+func (x *ShareStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_share_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,420 +248,79 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
-func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{4}
+// Deprecated: Use ShareStatus.ProtoReflect.Descriptor instead.
+func (*ShareStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *ListSharesRequest) GetPageSize() uint32 {
+func (x *ShareStatus) GetFileServer() *Machine {
 	if x != nil {
-		return x.PageSize
+		return x.FileServer
 	}
-	return 0
+	return nil
 }
 
-func (x *ListSharesRequest) GetPageToken() string {
+func (x *ShareStatus) GetVolume() string {
 	if x != nil {
-		return x.PageToken
+		return x.Volume
 	}
 	return ""
 }
 
-func (x *ListSharesRequest) GetNamePrefix() string {
+func (x *ShareStatus) GetNetwork() string {
 	if x != nil {
-		return x.NamePrefix
+		return x.Network
 	}
 	return ""
 }
 
-type ListSharesResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Shares []*ShareView           `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListSharesResponse) Reset() {
-	*x = ListSharesResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListSharesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListSharesResponse) ProtoMessage() {}
-
-func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[5]
+func (x *ShareStatus) GetAddresses() []string {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
-func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListSharesResponse) GetShares() []*ShareView {
-	if x != nil {
-		return x.Shares
+		return x.Addresses
 	}
 	return nil
 }
 
-func (x *ListSharesResponse) GetNextPageToken() string {
+func (x *ShareStatus) GetFloatingIps() []string {
 	if x != nil {
-		return x.NextPageToken
+		return x.FloatingIps
+	}
+	return nil
+}
+
+func (x *ShareStatus) GetUsage() *ShareUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *ShareStatus) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *ShareStatus) GetSnapshots() []string {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *ShareStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
 	}
 	return ""
 }
 
-type GetShareRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetShareRequest) Reset() {
-	*x = GetShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetShareRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetShareRequest) ProtoMessage() {}
-
-func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[6]
+func (x *ShareStatus) GetSubvolume() *Subvolume {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetShareRequest.ProtoReflect.Descriptor instead.
-func (*GetShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *GetShareRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetShareResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Share         *ShareView             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetShareResponse) Reset() {
-	*x = GetShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetShareResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetShareResponse) ProtoMessage() {}
-
-func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetShareResponse.ProtoReflect.Descriptor instead.
-func (*GetShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetShareResponse) GetShare() *ShareView {
-	if x != nil {
-		return x.Share
+		return x.Subvolume
 	}
 	return nil
-}
-
-type SetShareRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The new configuration. Fields that are zero or unset keep their values. If export is set, it
-	// replaces all access settings.
-	Spec *ShareSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// The labels to set, and the keys of the labels to remove.
-	Labels       map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels []string          `protobuf:"bytes,4,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	// See Meta.deletion_protection.
-	DeletionProtection *bool `protobuf:"varint,5,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	// See SetAppRequest.revision.
-	Revision      int64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetShareRequest) Reset() {
-	*x = SetShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetShareRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetShareRequest) ProtoMessage() {}
-
-func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
-func (*SetShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *SetShareRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetShareRequest) GetSpec() *ShareSpec {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *SetShareRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetShareRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-func (x *SetShareRequest) GetDeletionProtection() bool {
-	if x != nil && x.DeletionProtection != nil {
-		return *x.DeletionProtection
-	}
-	return false
-}
-
-func (x *SetShareRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type SetShareResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Share         *ShareView             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetShareResponse) Reset() {
-	*x = SetShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetShareResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetShareResponse) ProtoMessage() {}
-
-func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
-func (*SetShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *SetShareResponse) GetShare() *ShareView {
-	if x != nil {
-		return x.Share
-	}
-	return nil
-}
-
-type RemoveShareRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// See SetAppRequest.revision.
-	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// See RemoveAppRequest.accepted_losses.
-	AcceptedLosses []string `protobuf:"bytes,3,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
-	// Accept all losses without listing them. This does not override deletion protection.
-	AcceptLoss bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
-	// Remove the share even if its subvolume and keys cannot be deleted from its Ceph store.
-	Abandon       bool `protobuf:"varint,5,opt,name=abandon,proto3" json:"abandon,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveShareRequest) Reset() {
-	*x = RemoveShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveShareRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveShareRequest) ProtoMessage() {}
-
-func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
-func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *RemoveShareRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveShareRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RemoveShareRequest) GetAcceptedLosses() []string {
-	if x != nil {
-		return x.AcceptedLosses
-	}
-	return nil
-}
-
-func (x *RemoveShareRequest) GetAcceptLoss() bool {
-	if x != nil {
-		return x.AcceptLoss
-	}
-	return false
-}
-
-func (x *RemoveShareRequest) GetAbandon() bool {
-	if x != nil {
-		return x.Abandon
-	}
-	return false
-}
-
-type RemoveShareResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveShareResponse) Reset() {
-	*x = RemoveShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveShareResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveShareResponse) ProtoMessage() {}
-
-func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
-func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{11}
 }
 
 type CreateShareSnapshotRequest struct {
@@ -854,7 +333,7 @@ type CreateShareSnapshotRequest struct {
 
 func (x *CreateShareSnapshotRequest) Reset() {
 	*x = CreateShareSnapshotRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[12]
+	mi := &file_argon_v1_share_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +345,7 @@ func (x *CreateShareSnapshotRequest) String() string {
 func (*CreateShareSnapshotRequest) ProtoMessage() {}
 
 func (x *CreateShareSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[12]
+	mi := &file_argon_v1_share_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +358,7 @@ func (x *CreateShareSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CreateShareSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateShareSnapshotRequest) GetName() string {
@@ -898,14 +377,14 @@ func (x *CreateShareSnapshotRequest) GetSnapshot() string {
 
 type CreateShareSnapshotResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Share         *ShareView             `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	Share         *Share                 `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateShareSnapshotResponse) Reset() {
 	*x = CreateShareSnapshotResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[13]
+	mi := &file_argon_v1_share_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +396,7 @@ func (x *CreateShareSnapshotResponse) String() string {
 func (*CreateShareSnapshotResponse) ProtoMessage() {}
 
 func (x *CreateShareSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[13]
+	mi := &file_argon_v1_share_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,10 +409,10 @@ func (x *CreateShareSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*CreateShareSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *CreateShareSnapshotResponse) GetShare() *ShareView {
+func (x *CreateShareSnapshotResponse) GetShare() *Share {
 	if x != nil {
 		return x.Share
 	}
@@ -950,7 +429,7 @@ type RemoveShareSnapshotRequest struct {
 
 func (x *RemoveShareSnapshotRequest) Reset() {
 	*x = RemoveShareSnapshotRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[14]
+	mi := &file_argon_v1_share_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +441,7 @@ func (x *RemoveShareSnapshotRequest) String() string {
 func (*RemoveShareSnapshotRequest) ProtoMessage() {}
 
 func (x *RemoveShareSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[14]
+	mi := &file_argon_v1_share_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +454,7 @@ func (x *RemoveShareSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RemoveShareSnapshotRequest) GetName() string {
@@ -1000,7 +479,7 @@ type RemoveShareSnapshotResponse struct {
 
 func (x *RemoveShareSnapshotResponse) Reset() {
 	*x = RemoveShareSnapshotResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[15]
+	mi := &file_argon_v1_share_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +491,7 @@ func (x *RemoveShareSnapshotResponse) String() string {
 func (*RemoveShareSnapshotResponse) ProtoMessage() {}
 
 func (x *RemoveShareSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[15]
+	mi := &file_argon_v1_share_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +504,7 @@ func (x *RemoveShareSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{6}
 }
 
 type MountShareRequest struct {
@@ -1042,7 +521,7 @@ type MountShareRequest struct {
 
 func (x *MountShareRequest) Reset() {
 	*x = MountShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[16]
+	mi := &file_argon_v1_share_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1054,7 +533,7 @@ func (x *MountShareRequest) String() string {
 func (*MountShareRequest) ProtoMessage() {}
 
 func (x *MountShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[16]
+	mi := &file_argon_v1_share_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1067,7 +546,7 @@ func (x *MountShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountShareRequest.ProtoReflect.Descriptor instead.
 func (*MountShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MountShareRequest) GetName() string {
@@ -1108,7 +587,7 @@ type MountShareResponse struct {
 
 func (x *MountShareResponse) Reset() {
 	*x = MountShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[17]
+	mi := &file_argon_v1_share_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +599,7 @@ func (x *MountShareResponse) String() string {
 func (*MountShareResponse) ProtoMessage() {}
 
 func (x *MountShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[17]
+	mi := &file_argon_v1_share_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +612,7 @@ func (x *MountShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountShareResponse.ProtoReflect.Descriptor instead.
 func (*MountShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MountShareResponse) GetApp() string {
@@ -1155,7 +634,7 @@ type UnmountShareRequest struct {
 
 func (x *UnmountShareRequest) Reset() {
 	*x = UnmountShareRequest{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[18]
+	mi := &file_argon_v1_share_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +646,7 @@ func (x *UnmountShareRequest) String() string {
 func (*UnmountShareRequest) ProtoMessage() {}
 
 func (x *UnmountShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[18]
+	mi := &file_argon_v1_share_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +659,7 @@ func (x *UnmountShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmountShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmountShareRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UnmountShareRequest) GetName() string {
@@ -1212,7 +691,7 @@ type UnmountShareResponse struct {
 
 func (x *UnmountShareResponse) Reset() {
 	*x = UnmountShareResponse{}
-	mi := &file_argon_v1_share_service_proto_msgTypes[19]
+	mi := &file_argon_v1_share_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +703,7 @@ func (x *UnmountShareResponse) String() string {
 func (*UnmountShareResponse) ProtoMessage() {}
 
 func (x *UnmountShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_share_service_proto_msgTypes[19]
+	mi := &file_argon_v1_share_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,89 +716,50 @@ func (x *UnmountShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmountShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmountShareResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_share_service_proto_rawDescGZIP(), []int{10}
 }
 
 var File_argon_v1_share_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\"\xcd\x01\n" +
-	"\tShareSpec\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x1d\n" +
-	"\n" +
-	"network_id\x18\x03 \x01(\tR\tnetworkId\x12!\n" +
-	"\fmemory_bytes\x18\x04 \x01(\x04R\vmemoryBytes\x12-\n" +
-	"\x06export\x18\x05 \x01(\v2\x15.argon.v1.ShareExportR\x06export\x12\x14\n" +
-	"\x05store\x18\x06 \x01(\tR\x05store\"\xb0\x03\n" +
-	"\tShareView\x12\"\n" +
+	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\"\xa5\x01\n" +
+	"\x05Share\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x126\n" +
-	"\vfile_server\x18\x03 \x01(\v2\x15.argon.v1.MachineViewR\n" +
-	"fileServer\x12\x16\n" +
-	"\x06volume\x18\x04 \x01(\tR\x06volume\x12\x18\n" +
-	"\anetwork\x18\x05 \x01(\tR\anetwork\x12\x1c\n" +
-	"\taddresses\x18\x06 \x03(\tR\taddresses\x12!\n" +
-	"\ffloating_ips\x18\a \x03(\tR\vfloatingIps\x12*\n" +
-	"\x05usage\x18\b \x01(\v2\x14.argon.v1.ShareUsageR\x05usage\x12\x14\n" +
-	"\x05users\x18\t \x03(\tR\x05users\x12\x1c\n" +
-	"\tsnapshots\x18\n" +
-	" \x03(\tR\tsnapshots\x12\x18\n" +
-	"\aproblem\x18\v \x01(\tR\aproblem\x121\n" +
-	"\tsubvolume\x18\f \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"\xc2\x02\n" +
-	"\x12CreateShareRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x12@\n" +
-	"\x06labels\x18\x03 \x03(\v2(.argon.v1.CreateShareRequest.LabelsEntryR\x06labels\x12/\n" +
-	"\x13deletion_protection\x18\x04 \x01(\bR\x12deletionProtection\x12%\n" +
-	"\x0esnapshot_share\x18\x05 \x01(\tR\rsnapshotShare\x12\x1a\n" +
-	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
-	"\x13CreateShareResponse\x12)\n" +
-	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"p\n" +
-	"\x11ListSharesRequest\x12\x1b\n" +
-	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x12-\n" +
+	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ShareStatusR\x06status: \x92\xb5\x18\x1c\n" +
+	"\x05share\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aabandon\"\xe0\x02\n" +
+	"\tShareSpec\x12#\n" +
 	"\n" +
-	"page_token\x18\x02 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x03 \x01(\tR\n" +
-	"namePrefix\"i\n" +
-	"\x12ListSharesResponse\x12+\n" +
-	"\x06shares\x18\x01 \x03(\v2\x13.argon.v1.ShareViewR\x06shares\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"%\n" +
-	"\x0fGetShareRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"=\n" +
-	"\x10GetShareResponse\x12)\n" +
-	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"\xd7\x02\n" +
-	"\x0fSetShareRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
-	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x12=\n" +
-	"\x06labels\x18\x03 \x03(\v2%.argon.v1.SetShareRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\x04 \x03(\tR\fremoveLabels\x124\n" +
-	"\x13deletion_protection\x18\x05 \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x03R\brevision\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"=\n" +
-	"\x10SetShareResponse\x12)\n" +
-	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"\xa8\x01\n" +
-	"\x12RemoveShareRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +
-	"\x0faccepted_losses\x18\x03 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
-	"\vaccept_loss\x18\x04 \x01(\bR\n" +
-	"acceptLoss\x12\x18\n" +
-	"\aabandon\x18\x05 \x01(\bR\aabandon\"\x15\n" +
-	"\x13RemoveShareResponse\"L\n" +
+	"size_bytes\x18\x01 \x01(\x04B\x04\xa0\xb5\x18\x01R\tsizeBytes\x12 \n" +
+	"\breplicas\x18\x02 \x01(\rB\x04\xa0\xb5\x18\x01R\breplicas\x128\n" +
+	"\n" +
+	"network_id\x18\x03 \x01(\tB\x19\x9a\xb5\x18\r\n" +
+	"\anetwork\x10\x03\x18\x01\xa0\xb5\x18\x01\xa8\xb5\x18\x01R\tnetworkId\x12'\n" +
+	"\fmemory_bytes\x18\x04 \x01(\x04B\x04\xa0\xb5\x18\x01R\vmemoryBytes\x12-\n" +
+	"\x06export\x18\x05 \x01(\v2\x15.argon.v1.ShareExportR\x06export\x12\x1e\n" +
+	"\x05store\x18\x06 \x01(\tB\b\xa0\xb5\x18\x01\xa8\xb5\x18\x01R\x05store\x128\n" +
+	"\x0esnapshot_share\x18\a \x01(\tB\x11\x9a\xb5\x18\t\n" +
+	"\x05share\x10\x03\xb0\xb5\x18\x01R\rsnapshotShare\x12 \n" +
+	"\bsnapshot\x18\b \x01(\tB\x04\xb0\xb5\x18\x01R\bsnapshot\"\xe1\x02\n" +
+	"\vShareStatus\x122\n" +
+	"\vfile_server\x18\x01 \x01(\v2\x11.argon.v1.MachineR\n" +
+	"fileServer\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
+	"\anetwork\x18\x03 \x01(\tR\anetwork\x12\x1c\n" +
+	"\taddresses\x18\x04 \x03(\tR\taddresses\x12!\n" +
+	"\ffloating_ips\x18\x05 \x03(\tR\vfloatingIps\x12*\n" +
+	"\x05usage\x18\x06 \x01(\v2\x14.argon.v1.ShareUsageR\x05usage\x12\x14\n" +
+	"\x05users\x18\a \x03(\tR\x05users\x12\x1c\n" +
+	"\tsnapshots\x18\b \x03(\tR\tsnapshots\x12\x18\n" +
+	"\aproblem\x18\t \x01(\tR\aproblem\x121\n" +
+	"\tsubvolume\x18\n" +
+	" \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"L\n" +
 	"\x1aCreateShareSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"H\n" +
-	"\x1bCreateShareSnapshotResponse\x12)\n" +
-	"\x05share\x18\x01 \x01(\v2\x13.argon.v1.ShareViewR\x05share\"L\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"D\n" +
+	"\x1bCreateShareSnapshotResponse\x12%\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.argon.v1.ShareR\x05share\"L\n" +
 	"\x1aRemoveShareSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"\x1d\n" +
@@ -1335,19 +775,8 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\"\x16\n" +
-	"\x14UnmountShareResponse2\x94\a\n" +
-	"\fShareService\x12_\n" +
-	"\vCreateShare\x12\x1c.argon.v1.CreateShareRequest\x1a\x1d.argon.v1.CreateShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05share\x10\x06\x18\x018\x01@\x03\x12\\\n" +
-	"\n" +
-	"ListShares\x12\x1b.argon.v1.ListSharesRequest\x1a\x1c.argon.v1.ListSharesResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05share\x10\x01\x18\x018\x01@\x01\x12V\n" +
-	"\bGetShare\x12\x19.argon.v1.GetShareRequest\x1a\x1a.argon.v1.GetShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05share\x10\x01\x18\x018\x01@\x01\x12V\n" +
-	"\bSetShare\x12\x19.argon.v1.SetShareRequest\x1a\x1a.argon.v1.SetShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05share\x10\a\x18\x018\x01@\x03\x12_\n" +
-	"\vRemoveShare\x12\x1c.argon.v1.RemoveShareRequest\x1a\x1d.argon.v1.RemoveShareResponse\"\x13\x8a\xb5\x18\x0f\n" +
-	"\x05share\x10\b\x18\x018\x01@\x03\x12w\n" +
+	"\x14UnmountShareResponse2\xc4\x03\n" +
+	"\fShareService\x12w\n" +
 	"\x13CreateShareSnapshot\x12$.argon.v1.CreateShareSnapshotRequest\x1a%.argon.v1.CreateShareSnapshotResponse\"\x13\x8a\xb5\x18\x0f\n" +
 	"\x05share\x10\a\x18\x018\x01@\x03\x12w\n" +
 	"\x13RemoveShareSnapshot\x12$.argon.v1.RemoveShareSnapshotRequest\x1a%.argon.v1.RemoveShareSnapshotResponse\"\x13\x8a\xb5\x18\x0f\n" +
@@ -1370,75 +799,47 @@ func file_argon_v1_share_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_share_service_proto_rawDescData
 }
 
-var file_argon_v1_share_service_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_argon_v1_share_service_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_argon_v1_share_service_proto_goTypes = []any{
-	(*ShareSpec)(nil),                   // 0: argon.v1.ShareSpec
-	(*ShareView)(nil),                   // 1: argon.v1.ShareView
-	(*CreateShareRequest)(nil),          // 2: argon.v1.CreateShareRequest
-	(*CreateShareResponse)(nil),         // 3: argon.v1.CreateShareResponse
-	(*ListSharesRequest)(nil),           // 4: argon.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),          // 5: argon.v1.ListSharesResponse
-	(*GetShareRequest)(nil),             // 6: argon.v1.GetShareRequest
-	(*GetShareResponse)(nil),            // 7: argon.v1.GetShareResponse
-	(*SetShareRequest)(nil),             // 8: argon.v1.SetShareRequest
-	(*SetShareResponse)(nil),            // 9: argon.v1.SetShareResponse
-	(*RemoveShareRequest)(nil),          // 10: argon.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),         // 11: argon.v1.RemoveShareResponse
-	(*CreateShareSnapshotRequest)(nil),  // 12: argon.v1.CreateShareSnapshotRequest
-	(*CreateShareSnapshotResponse)(nil), // 13: argon.v1.CreateShareSnapshotResponse
-	(*RemoveShareSnapshotRequest)(nil),  // 14: argon.v1.RemoveShareSnapshotRequest
-	(*RemoveShareSnapshotResponse)(nil), // 15: argon.v1.RemoveShareSnapshotResponse
-	(*MountShareRequest)(nil),           // 16: argon.v1.MountShareRequest
-	(*MountShareResponse)(nil),          // 17: argon.v1.MountShareResponse
-	(*UnmountShareRequest)(nil),         // 18: argon.v1.UnmountShareRequest
-	(*UnmountShareResponse)(nil),        // 19: argon.v1.UnmountShareResponse
-	nil,                                 // 20: argon.v1.CreateShareRequest.LabelsEntry
-	nil,                                 // 21: argon.v1.SetShareRequest.LabelsEntry
-	(*ShareExport)(nil),                 // 22: argon.v1.ShareExport
-	(*Meta)(nil),                        // 23: argon.v1.Meta
-	(*MachineView)(nil),                 // 24: argon.v1.MachineView
-	(*ShareUsage)(nil),                  // 25: argon.v1.ShareUsage
-	(*Subvolume)(nil),                   // 26: argon.v1.Subvolume
+	(*Share)(nil),                       // 0: argon.v1.Share
+	(*ShareSpec)(nil),                   // 1: argon.v1.ShareSpec
+	(*ShareStatus)(nil),                 // 2: argon.v1.ShareStatus
+	(*CreateShareSnapshotRequest)(nil),  // 3: argon.v1.CreateShareSnapshotRequest
+	(*CreateShareSnapshotResponse)(nil), // 4: argon.v1.CreateShareSnapshotResponse
+	(*RemoveShareSnapshotRequest)(nil),  // 5: argon.v1.RemoveShareSnapshotRequest
+	(*RemoveShareSnapshotResponse)(nil), // 6: argon.v1.RemoveShareSnapshotResponse
+	(*MountShareRequest)(nil),           // 7: argon.v1.MountShareRequest
+	(*MountShareResponse)(nil),          // 8: argon.v1.MountShareResponse
+	(*UnmountShareRequest)(nil),         // 9: argon.v1.UnmountShareRequest
+	(*UnmountShareResponse)(nil),        // 10: argon.v1.UnmountShareResponse
+	(*Meta)(nil),                        // 11: argon.v1.Meta
+	(*ShareExport)(nil),                 // 12: argon.v1.ShareExport
+	(*Machine)(nil),                     // 13: argon.v1.Machine
+	(*ShareUsage)(nil),                  // 14: argon.v1.ShareUsage
+	(*Subvolume)(nil),                   // 15: argon.v1.Subvolume
 }
 var file_argon_v1_share_service_proto_depIdxs = []int32{
-	22, // 0: argon.v1.ShareSpec.export:type_name -> argon.v1.ShareExport
-	23, // 1: argon.v1.ShareView.meta:type_name -> argon.v1.Meta
-	0,  // 2: argon.v1.ShareView.spec:type_name -> argon.v1.ShareSpec
-	24, // 3: argon.v1.ShareView.file_server:type_name -> argon.v1.MachineView
-	25, // 4: argon.v1.ShareView.usage:type_name -> argon.v1.ShareUsage
-	26, // 5: argon.v1.ShareView.subvolume:type_name -> argon.v1.Subvolume
-	0,  // 6: argon.v1.CreateShareRequest.spec:type_name -> argon.v1.ShareSpec
-	20, // 7: argon.v1.CreateShareRequest.labels:type_name -> argon.v1.CreateShareRequest.LabelsEntry
-	1,  // 8: argon.v1.CreateShareResponse.share:type_name -> argon.v1.ShareView
-	1,  // 9: argon.v1.ListSharesResponse.shares:type_name -> argon.v1.ShareView
-	1,  // 10: argon.v1.GetShareResponse.share:type_name -> argon.v1.ShareView
-	0,  // 11: argon.v1.SetShareRequest.spec:type_name -> argon.v1.ShareSpec
-	21, // 12: argon.v1.SetShareRequest.labels:type_name -> argon.v1.SetShareRequest.LabelsEntry
-	1,  // 13: argon.v1.SetShareResponse.share:type_name -> argon.v1.ShareView
-	1,  // 14: argon.v1.CreateShareSnapshotResponse.share:type_name -> argon.v1.ShareView
-	2,  // 15: argon.v1.ShareService.CreateShare:input_type -> argon.v1.CreateShareRequest
-	4,  // 16: argon.v1.ShareService.ListShares:input_type -> argon.v1.ListSharesRequest
-	6,  // 17: argon.v1.ShareService.GetShare:input_type -> argon.v1.GetShareRequest
-	8,  // 18: argon.v1.ShareService.SetShare:input_type -> argon.v1.SetShareRequest
-	10, // 19: argon.v1.ShareService.RemoveShare:input_type -> argon.v1.RemoveShareRequest
-	12, // 20: argon.v1.ShareService.CreateShareSnapshot:input_type -> argon.v1.CreateShareSnapshotRequest
-	14, // 21: argon.v1.ShareService.RemoveShareSnapshot:input_type -> argon.v1.RemoveShareSnapshotRequest
-	16, // 22: argon.v1.ShareService.MountShare:input_type -> argon.v1.MountShareRequest
-	18, // 23: argon.v1.ShareService.UnmountShare:input_type -> argon.v1.UnmountShareRequest
-	3,  // 24: argon.v1.ShareService.CreateShare:output_type -> argon.v1.CreateShareResponse
-	5,  // 25: argon.v1.ShareService.ListShares:output_type -> argon.v1.ListSharesResponse
-	7,  // 26: argon.v1.ShareService.GetShare:output_type -> argon.v1.GetShareResponse
-	9,  // 27: argon.v1.ShareService.SetShare:output_type -> argon.v1.SetShareResponse
-	11, // 28: argon.v1.ShareService.RemoveShare:output_type -> argon.v1.RemoveShareResponse
-	13, // 29: argon.v1.ShareService.CreateShareSnapshot:output_type -> argon.v1.CreateShareSnapshotResponse
-	15, // 30: argon.v1.ShareService.RemoveShareSnapshot:output_type -> argon.v1.RemoveShareSnapshotResponse
-	17, // 31: argon.v1.ShareService.MountShare:output_type -> argon.v1.MountShareResponse
-	19, // 32: argon.v1.ShareService.UnmountShare:output_type -> argon.v1.UnmountShareResponse
-	24, // [24:33] is the sub-list for method output_type
-	15, // [15:24] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	11, // 0: argon.v1.Share.meta:type_name -> argon.v1.Meta
+	1,  // 1: argon.v1.Share.spec:type_name -> argon.v1.ShareSpec
+	2,  // 2: argon.v1.Share.status:type_name -> argon.v1.ShareStatus
+	12, // 3: argon.v1.ShareSpec.export:type_name -> argon.v1.ShareExport
+	13, // 4: argon.v1.ShareStatus.file_server:type_name -> argon.v1.Machine
+	14, // 5: argon.v1.ShareStatus.usage:type_name -> argon.v1.ShareUsage
+	15, // 6: argon.v1.ShareStatus.subvolume:type_name -> argon.v1.Subvolume
+	0,  // 7: argon.v1.CreateShareSnapshotResponse.share:type_name -> argon.v1.Share
+	3,  // 8: argon.v1.ShareService.CreateShareSnapshot:input_type -> argon.v1.CreateShareSnapshotRequest
+	5,  // 9: argon.v1.ShareService.RemoveShareSnapshot:input_type -> argon.v1.RemoveShareSnapshotRequest
+	7,  // 10: argon.v1.ShareService.MountShare:input_type -> argon.v1.MountShareRequest
+	9,  // 11: argon.v1.ShareService.UnmountShare:input_type -> argon.v1.UnmountShareRequest
+	4,  // 12: argon.v1.ShareService.CreateShareSnapshot:output_type -> argon.v1.CreateShareSnapshotResponse
+	6,  // 13: argon.v1.ShareService.RemoveShareSnapshot:output_type -> argon.v1.RemoveShareSnapshotResponse
+	8,  // 14: argon.v1.ShareService.MountShare:output_type -> argon.v1.MountShareResponse
+	10, // 15: argon.v1.ShareService.UnmountShare:output_type -> argon.v1.UnmountShareResponse
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_share_service_proto_init() }
@@ -1448,18 +849,17 @@ func file_argon_v1_share_service_proto_init() {
 	}
 	file_argon_v1_app_proto_init()
 	file_argon_v1_machine_proto_init()
-	file_argon_v1_machine_service_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_rules_proto_init()
 	file_argon_v1_server_proto_init()
-	file_argon_v1_share_service_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_share_service_proto_rawDesc), len(file_argon_v1_share_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -651,7 +651,7 @@ func (x *RollBackRequest) GetName() string {
 
 type RollBackResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volumes       []*VolumeView          `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes       []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -686,7 +686,7 @@ func (*RollBackResponse) Descriptor() ([]byte, []int) {
 	return file_argon_v1_snapshot_service_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *RollBackResponse) GetVolumes() []*VolumeView {
+func (x *RollBackResponse) GetVolumes() []*Volume {
 	if x != nil {
 		return x.Volumes
 	}
@@ -697,7 +697,7 @@ var File_argon_v1_snapshot_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_snapshot_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/snapshot_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\x1a\x1dargon/v1/volume_service.proto\"\x88\x01\n" +
+	"\x1fargon/v1/snapshot_service.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"\x88\x01\n" +
 	"\fSnapshotView\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.argon.v1.SnapshotR\bsnapshot\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -747,9 +747,9 @@ const file_argon_v1_snapshot_service_proto_rawDesc = "" +
 	"\x0fRollBackRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\amachine\x18\x02 \x01(\tR\amachine\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"B\n" +
-	"\x10RollBackResponse\x12.\n" +
-	"\avolumes\x18\x01 \x03(\v2\x14.argon.v1.VolumeViewR\avolumes2\x92\x04\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\">\n" +
+	"\x10RollBackResponse\x12*\n" +
+	"\avolumes\x18\x01 \x03(\v2\x10.argon.v1.VolumeR\avolumes2\x92\x04\n" +
 	"\x0fSnapshotService\x12k\n" +
 	"\x0eCreateSnapshot\x12\x1f.argon.v1.CreateSnapshotRequest\x1a .argon.v1.CreateSnapshotResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\bsnapshot\x10\x06\x18\x018\x01@\x03\x12h\n" +
@@ -790,7 +790,7 @@ var file_argon_v1_snapshot_service_proto_goTypes = []any{
 	nil,                            // 11: argon.v1.CreateSnapshotRequest.LabelsEntry
 	nil,                            // 12: argon.v1.ListSnapshotsRequest.LabelsEntry
 	(*Snapshot)(nil),               // 13: argon.v1.Snapshot
-	(*VolumeView)(nil),             // 14: argon.v1.VolumeView
+	(*Volume)(nil),                 // 14: argon.v1.Volume
 }
 var file_argon_v1_snapshot_service_proto_depIdxs = []int32{
 	13, // 0: argon.v1.SnapshotView.snapshot:type_name -> argon.v1.Snapshot
@@ -799,7 +799,7 @@ var file_argon_v1_snapshot_service_proto_depIdxs = []int32{
 	12, // 3: argon.v1.ListSnapshotsRequest.labels:type_name -> argon.v1.ListSnapshotsRequest.LabelsEntry
 	0,  // 4: argon.v1.ListSnapshotsResponse.snapshots:type_name -> argon.v1.SnapshotView
 	0,  // 5: argon.v1.GetSnapshotResponse.snapshot:type_name -> argon.v1.SnapshotView
-	14, // 6: argon.v1.RollBackResponse.volumes:type_name -> argon.v1.VolumeView
+	14, // 6: argon.v1.RollBackResponse.volumes:type_name -> argon.v1.Volume
 	1,  // 7: argon.v1.SnapshotService.CreateSnapshot:input_type -> argon.v1.CreateSnapshotRequest
 	3,  // 8: argon.v1.SnapshotService.ListSnapshots:input_type -> argon.v1.ListSnapshotsRequest
 	5,  // 9: argon.v1.SnapshotService.GetSnapshot:input_type -> argon.v1.GetSnapshotRequest
@@ -824,7 +824,6 @@ func file_argon_v1_snapshot_service_proto_init() {
 	}
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -23,373 +23,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type VolumeHealth int32
-
-const (
-	VolumeHealth_VOLUME_HEALTH_UNSPECIFIED VolumeHealth = 0
-	VolumeHealth_VOLUME_HEALTH_HEALTHY     VolumeHealth = 1
-	// The volume is available, with fewer replicas than desired.
-	VolumeHealth_VOLUME_HEALTH_DEGRADED    VolumeHealth = 2
-	VolumeHealth_VOLUME_HEALTH_UNAVAILABLE VolumeHealth = 3
-	VolumeHealth_VOLUME_HEALTH_CREATING    VolumeHealth = 4
-	VolumeHealth_VOLUME_HEALTH_REMOVING    VolumeHealth = 5
-)
-
-// Enum value maps for VolumeHealth.
-var (
-	VolumeHealth_name = map[int32]string{
-		0: "VOLUME_HEALTH_UNSPECIFIED",
-		1: "VOLUME_HEALTH_HEALTHY",
-		2: "VOLUME_HEALTH_DEGRADED",
-		3: "VOLUME_HEALTH_UNAVAILABLE",
-		4: "VOLUME_HEALTH_CREATING",
-		5: "VOLUME_HEALTH_REMOVING",
-	}
-	VolumeHealth_value = map[string]int32{
-		"VOLUME_HEALTH_UNSPECIFIED": 0,
-		"VOLUME_HEALTH_HEALTHY":     1,
-		"VOLUME_HEALTH_DEGRADED":    2,
-		"VOLUME_HEALTH_UNAVAILABLE": 3,
-		"VOLUME_HEALTH_CREATING":    4,
-		"VOLUME_HEALTH_REMOVING":    5,
-	}
-)
-
-func (x VolumeHealth) Enum() *VolumeHealth {
-	p := new(VolumeHealth)
-	*p = x
-	return p
-}
-
-func (x VolumeHealth) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (VolumeHealth) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_volume_service_proto_enumTypes[0].Descriptor()
-}
-
-func (VolumeHealth) Type() protoreflect.EnumType {
-	return &file_argon_v1_volume_service_proto_enumTypes[0]
-}
-
-func (x VolumeHealth) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use VolumeHealth.Descriptor instead.
-func (VolumeHealth) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{0}
-}
-
-type VolumeView struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Status *VolumeStatus          `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
-	Health VolumeHealth           `protobuf:"varint,3,opt,name=health,proto3,enum=argon.v1.VolumeHealth" json:"health,omitempty"`
-	// The recommended action. Empty if the volume is healthy.
-	Advice string `protobuf:"bytes,4,opt,name=advice,proto3" json:"advice,omitempty"`
-	// Descriptions of the operations in progress, with their progress and remaining time.
-	Activity []string `protobuf:"bytes,5,rep,name=activity,proto3" json:"activity,omitempty"`
-	// The measured disk usage of the replicas.
-	Usage []*ReplicaUsage `protobuf:"bytes,6,rep,name=usage,proto3" json:"usage,omitempty"`
-	// The base that the volume still depends on, such as "image debian" or "snapshot db/monday".
-	Base string `protobuf:"bytes,7,opt,name=base,proto3" json:"base,omitempty"`
-	// The volumes that are based on this volume's snapshots.
-	Clones []string `protobuf:"bytes,8,rep,name=clones,proto3" json:"clones,omitempty"`
-	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,9,rep,name=hints,proto3" json:"hints,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeView) Reset() {
-	*x = VolumeView{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeView) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeView) ProtoMessage() {}
-
-func (x *VolumeView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeView.ProtoReflect.Descriptor instead.
-func (*VolumeView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *VolumeView) GetVolume() *Volume {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-func (x *VolumeView) GetStatus() *VolumeStatus {
-	if x != nil {
-		return x.Status
-	}
-	return nil
-}
-
-func (x *VolumeView) GetHealth() VolumeHealth {
-	if x != nil {
-		return x.Health
-	}
-	return VolumeHealth_VOLUME_HEALTH_UNSPECIFIED
-}
-
-func (x *VolumeView) GetAdvice() string {
-	if x != nil {
-		return x.Advice
-	}
-	return ""
-}
-
-func (x *VolumeView) GetActivity() []string {
-	if x != nil {
-		return x.Activity
-	}
-	return nil
-}
-
-func (x *VolumeView) GetUsage() []*ReplicaUsage {
-	if x != nil {
-		return x.Usage
-	}
-	return nil
-}
-
-func (x *VolumeView) GetBase() string {
-	if x != nil {
-		return x.Base
-	}
-	return ""
-}
-
-func (x *VolumeView) GetClones() []string {
-	if x != nil {
-		return x.Clones
-	}
-	return nil
-}
-
-func (x *VolumeView) GetHints() []*Hint {
-	if x != nil {
-		return x.Hints
-	}
-	return nil
-}
-
-type CreateVolumeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// With an image, 0 means the image's size.
-	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// The replica count. 0 means 2.
-	Replicas uint32 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// The name of the image to create the volume from.
-	Image string `protobuf:"bytes,4,opt,name=image,proto3" json:"image,omitempty"`
-	// The volume and snapshot to clone, as an alternative to image.
-	SnapshotVolume string `protobuf:"bytes,5,opt,name=snapshot_volume,json=snapshotVolume,proto3" json:"snapshot_volume,omitempty"`
-	Snapshot       string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Allow servers to mount the file system that comes from the source image or snapshot; see
-	// TrustVolume.
-	Trust bool `protobuf:"varint,40,opt,name=trust,proto3" json:"trust,omitempty"`
-	// Unset means mirror. A local volume starts empty and has one replica.
-	Store VolumeStore `protobuf:"varint,7,opt,name=store,proto3,enum=argon.v1.VolumeStore" json:"store,omitempty"`
-	// For a local volume: the server that stores it. If empty, the cluster chooses.
-	On     string            `protobuf:"bytes,8,opt,name=on,proto3" json:"on,omitempty"`
-	Labels map[string]string `protobuf:"bytes,9,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Placement constraints. If unset, a clone inherits its parent's, and other volumes have none.
-	Storage *Storage `protobuf:"bytes,10,opt,name=storage,proto3" json:"storage,omitempty"`
-	// See Meta.deletion_protection.
-	DeletionProtection bool `protobuf:"varint,11,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *CreateVolumeRequest) Reset() {
-	*x = CreateVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateVolumeRequest) ProtoMessage() {}
-
-func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
-func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *CreateVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CreateVolumeRequest) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-func (x *CreateVolumeRequest) GetReplicas() uint32 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *CreateVolumeRequest) GetImage() string {
-	if x != nil {
-		return x.Image
-	}
-	return ""
-}
-
-func (x *CreateVolumeRequest) GetSnapshotVolume() string {
-	if x != nil {
-		return x.SnapshotVolume
-	}
-	return ""
-}
-
-func (x *CreateVolumeRequest) GetSnapshot() string {
-	if x != nil {
-		return x.Snapshot
-	}
-	return ""
-}
-
-func (x *CreateVolumeRequest) GetTrust() bool {
-	if x != nil {
-		return x.Trust
-	}
-	return false
-}
-
-func (x *CreateVolumeRequest) GetStore() VolumeStore {
-	if x != nil {
-		return x.Store
-	}
-	return VolumeStore_VOLUME_STORE_UNSPECIFIED
-}
-
-func (x *CreateVolumeRequest) GetOn() string {
-	if x != nil {
-		return x.On
-	}
-	return ""
-}
-
-func (x *CreateVolumeRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *CreateVolumeRequest) GetStorage() *Storage {
-	if x != nil {
-		return x.Storage
-	}
-	return nil
-}
-
-func (x *CreateVolumeRequest) GetDeletionProtection() bool {
-	if x != nil {
-		return x.DeletionProtection
-	}
-	return false
-}
-
-type CreateVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CreateVolumeResponse) Reset() {
-	*x = CreateVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CreateVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CreateVolumeResponse) ProtoMessage() {}
-
-func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
-func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *CreateVolumeResponse) GetVolume() *VolumeView {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-func (x *CreateVolumeResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
 type CloneVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the source volume.
@@ -406,7 +39,7 @@ type CloneVolumeRequest struct {
 
 func (x *CloneVolumeRequest) Reset() {
 	*x = CloneVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -418,7 +51,7 @@ func (x *CloneVolumeRequest) String() string {
 func (*CloneVolumeRequest) ProtoMessage() {}
 
 func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -431,7 +64,7 @@ func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloneVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *CloneVolumeRequest) GetName() string {
@@ -464,7 +97,7 @@ func (x *CloneVolumeRequest) GetLinked() bool {
 
 type CloneVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -472,7 +105,7 @@ type CloneVolumeResponse struct {
 
 func (x *CloneVolumeResponse) Reset() {
 	*x = CloneVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +117,7 @@ func (x *CloneVolumeResponse) String() string {
 func (*CloneVolumeResponse) ProtoMessage() {}
 
 func (x *CloneVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,10 +130,10 @@ func (x *CloneVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CloneVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *CloneVolumeResponse) GetVolume() *VolumeView {
+func (x *CloneVolumeResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -514,444 +147,6 @@ func (x *CloneVolumeResponse) GetWarnings() []string {
 	return nil
 }
 
-type ListVolumesRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Include the volumes that hold checkpoint memory.
-	All bool `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"`
-	// The maximum number of results per page, at most 1000. 0 returns all results.
-	PageSize uint32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// The next_page_token of the previous page. All other fields must be unchanged.
-	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Return only objects whose names start with this prefix.
-	NamePrefix string `protobuf:"bytes,4,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	// Return only volumes that this server has a replica of or has attached.
-	Server string `protobuf:"bytes,5,opt,name=server,proto3" json:"server,omitempty"`
-	// Return only volumes in one of these health states.
-	Healths []VolumeHealth `protobuf:"varint,6,rep,packed,name=healths,proto3,enum=argon.v1.VolumeHealth" json:"healths,omitempty"`
-	// Return only this machine's disks.
-	Machine       string `protobuf:"bytes,7,opt,name=machine,proto3" json:"machine,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListVolumesRequest) Reset() {
-	*x = ListVolumesRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListVolumesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListVolumesRequest) ProtoMessage() {}
-
-func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
-func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *ListVolumesRequest) GetAll() bool {
-	if x != nil {
-		return x.All
-	}
-	return false
-}
-
-func (x *ListVolumesRequest) GetPageSize() uint32 {
-	if x != nil {
-		return x.PageSize
-	}
-	return 0
-}
-
-func (x *ListVolumesRequest) GetPageToken() string {
-	if x != nil {
-		return x.PageToken
-	}
-	return ""
-}
-
-func (x *ListVolumesRequest) GetNamePrefix() string {
-	if x != nil {
-		return x.NamePrefix
-	}
-	return ""
-}
-
-func (x *ListVolumesRequest) GetServer() string {
-	if x != nil {
-		return x.Server
-	}
-	return ""
-}
-
-func (x *ListVolumesRequest) GetHealths() []VolumeHealth {
-	if x != nil {
-		return x.Healths
-	}
-	return nil
-}
-
-func (x *ListVolumesRequest) GetMachine() string {
-	if x != nil {
-		return x.Machine
-	}
-	return ""
-}
-
-type ListVolumesResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Volumes []*VolumeView          `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Empty on the last page.
-	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListVolumesResponse) Reset() {
-	*x = ListVolumesResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListVolumesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListVolumesResponse) ProtoMessage() {}
-
-func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
-func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ListVolumesResponse) GetVolumes() []*VolumeView {
-	if x != nil {
-		return x.Volumes
-	}
-	return nil
-}
-
-func (x *ListVolumesResponse) GetNextPageToken() string {
-	if x != nil {
-		return x.NextPageToken
-	}
-	return ""
-}
-
-type GetVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetVolumeRequest) Reset() {
-	*x = GetVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetVolumeRequest) ProtoMessage() {}
-
-func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
-func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *GetVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type GetVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GetVolumeResponse) Reset() {
-	*x = GetVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GetVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GetVolumeResponse) ProtoMessage() {}
-
-func (x *GetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GetVolumeResponse.ProtoReflect.Descriptor instead.
-func (*GetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *GetVolumeResponse) GetVolume() *VolumeView {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type WatchVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchVolumeRequest) Reset() {
-	*x = WatchVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchVolumeRequest) ProtoMessage() {}
-
-func (x *WatchVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchVolumeRequest.ProtoReflect.Descriptor instead.
-func (*WatchVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *WatchVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type WatchVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WatchVolumeResponse) Reset() {
-	*x = WatchVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WatchVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WatchVolumeResponse) ProtoMessage() {}
-
-func (x *WatchVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WatchVolumeResponse.ProtoReflect.Descriptor instead.
-func (*WatchVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *WatchVolumeResponse) GetVolume() *VolumeView {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-type RemoveVolumeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The data losses that the caller accepts. If the removal would destroy anything that is not
-	// listed here, it is refused with ERROR_REASON_WOULD_LOSE_DATA, and ErrorDetail.losses gives the
-	// entries to add.
-	AcceptedLosses []string `protobuf:"bytes,3,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
-	// Accept all losses without listing them. This does not override deletion protection.
-	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveVolumeRequest) Reset() {
-	*x = RemoveVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveVolumeRequest) ProtoMessage() {}
-
-func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
-func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *RemoveVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RemoveVolumeRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *RemoveVolumeRequest) GetAcceptedLosses() []string {
-	if x != nil {
-		return x.AcceptedLosses
-	}
-	return nil
-}
-
-func (x *RemoveVolumeRequest) GetAcceptLoss() bool {
-	if x != nil {
-		return x.AcceptLoss
-	}
-	return false
-}
-
-type RemoveVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RemoveVolumeResponse) Reset() {
-	*x = RemoveVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RemoveVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RemoveVolumeResponse) ProtoMessage() {}
-
-func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
-func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
-}
-
 type ConnectVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -961,7 +156,7 @@ type ConnectVolumeRequest struct {
 
 func (x *ConnectVolumeRequest) Reset() {
 	*x = ConnectVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +168,7 @@ func (x *ConnectVolumeRequest) String() string {
 func (*ConnectVolumeRequest) ProtoMessage() {}
 
 func (x *ConnectVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +181,7 @@ func (x *ConnectVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ConnectVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ConnectVolumeRequest) GetName() string {
@@ -1006,7 +201,7 @@ type ConnectVolumeResponse struct {
 
 func (x *ConnectVolumeResponse) Reset() {
 	*x = ConnectVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +213,7 @@ func (x *ConnectVolumeResponse) String() string {
 func (*ConnectVolumeResponse) ProtoMessage() {}
 
 func (x *ConnectVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +226,7 @@ func (x *ConnectVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ConnectVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ConnectVolumeResponse) GetUri() string {
@@ -1053,7 +248,7 @@ type PromoteReplicaRequest struct {
 
 func (x *PromoteReplicaRequest) Reset() {
 	*x = PromoteReplicaRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +260,7 @@ func (x *PromoteReplicaRequest) String() string {
 func (*PromoteReplicaRequest) ProtoMessage() {}
 
 func (x *PromoteReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +273,7 @@ func (x *PromoteReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteReplicaRequest.ProtoReflect.Descriptor instead.
 func (*PromoteReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PromoteReplicaRequest) GetVolume() string {
@@ -1104,7 +299,7 @@ func (x *PromoteReplicaRequest) GetAcceptLoss() bool {
 
 type PromoteReplicaResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// A description of the data that may have been lost.
 	Lost          string `protobuf:"bytes,2,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1113,7 +308,7 @@ type PromoteReplicaResponse struct {
 
 func (x *PromoteReplicaResponse) Reset() {
 	*x = PromoteReplicaResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +320,7 @@ func (x *PromoteReplicaResponse) String() string {
 func (*PromoteReplicaResponse) ProtoMessage() {}
 
 func (x *PromoteReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,10 +333,10 @@ func (x *PromoteReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteReplicaResponse.ProtoReflect.Descriptor instead.
 func (*PromoteReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *PromoteReplicaResponse) GetVolume() *VolumeView {
+func (x *PromoteReplicaResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -1153,284 +348,6 @@ func (x *PromoteReplicaResponse) GetLost() string {
 		return x.Lost
 	}
 	return ""
-}
-
-type ResizeVolumeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The new size, which must not be smaller than the current one.
-	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResizeVolumeRequest) Reset() {
-	*x = ResizeVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResizeVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResizeVolumeRequest) ProtoMessage() {}
-
-func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
-func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *ResizeVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *ResizeVolumeRequest) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-func (x *ResizeVolumeRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-type SetVolumeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Labels to set, and keys of labels to remove. A request that changes labels and leaves the
-	// storage field unset does not change the placement constraints.
-	Labels       map[string]string `protobuf:"bytes,20,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	RemoveLabels []string          `protobuf:"bytes,21,rep,name=remove_labels,json=removeLabels,proto3" json:"remove_labels,omitempty"`
-	Storage      *Storage          `protobuf:"bytes,2,opt,name=storage,proto3" json:"storage,omitempty"`
-	// The meta.revision at which the record was read. The request fails if the record has changed
-	// since. 0 skips the check.
-	Revision int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The new replica count, 1 to 3. 0 leaves it unchanged. A request that sets the count and leaves
-	// the storage field unset does not change the placement constraints. To remove all constraints,
-	// send an empty Storage message.
-	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// See Meta.deletion_protection. If unset, the protection is unchanged.
-	DeletionProtection *bool `protobuf:"varint,40,opt,name=deletion_protection,json=deletionProtection,proto3,oneof" json:"deletion_protection,omitempty"`
-	// The volume's new name. Empty leaves the name unchanged. A volume that an app mounts cannot be
-	// renamed, because apps refer to volumes by name.
-	NewName string `protobuf:"bytes,41,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
-	// Let an unfinished restore write zeros in place of the damaged chunks of its backup.
-	AllowDamage   bool `protobuf:"varint,42,opt,name=allow_damage,json=allowDamage,proto3" json:"allow_damage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetVolumeRequest) Reset() {
-	*x = SetVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetVolumeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetVolumeRequest) ProtoMessage() {}
-
-func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
-func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *SetVolumeRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SetVolumeRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-func (x *SetVolumeRequest) GetRemoveLabels() []string {
-	if x != nil {
-		return x.RemoveLabels
-	}
-	return nil
-}
-
-func (x *SetVolumeRequest) GetStorage() *Storage {
-	if x != nil {
-		return x.Storage
-	}
-	return nil
-}
-
-func (x *SetVolumeRequest) GetRevision() int64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *SetVolumeRequest) GetReplicas() uint32 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *SetVolumeRequest) GetDeletionProtection() bool {
-	if x != nil && x.DeletionProtection != nil {
-		return *x.DeletionProtection
-	}
-	return false
-}
-
-func (x *SetVolumeRequest) GetNewName() string {
-	if x != nil {
-		return x.NewName
-	}
-	return ""
-}
-
-func (x *SetVolumeRequest) GetAllowDamage() bool {
-	if x != nil {
-		return x.AllowDamage
-	}
-	return false
-}
-
-type SetVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetVolumeResponse) Reset() {
-	*x = SetVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetVolumeResponse) ProtoMessage() {}
-
-func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
-func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *SetVolumeResponse) GetVolume() *VolumeView {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
-}
-
-func (x *SetVolumeResponse) GetWarnings() []string {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
-}
-
-type ResizeVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResizeVolumeResponse) Reset() {
-	*x = ResizeVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResizeVolumeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResizeVolumeResponse) ProtoMessage() {}
-
-func (x *ResizeVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResizeVolumeResponse.ProtoReflect.Descriptor instead.
-func (*ResizeVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *ResizeVolumeResponse) GetVolume() *VolumeView {
-	if x != nil {
-		return x.Volume
-	}
-	return nil
 }
 
 type TrustVolumeRequest struct {
@@ -1445,7 +362,7 @@ type TrustVolumeRequest struct {
 
 func (x *TrustVolumeRequest) Reset() {
 	*x = TrustVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +374,7 @@ func (x *TrustVolumeRequest) String() string {
 func (*TrustVolumeRequest) ProtoMessage() {}
 
 func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +387,7 @@ func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeRequest.ProtoReflect.Descriptor instead.
 func (*TrustVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TrustVolumeRequest) GetName() string {
@@ -1489,14 +406,14 @@ func (x *TrustVolumeRequest) GetRevision() int64 {
 
 type TrustVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TrustVolumeResponse) Reset() {
 	*x = TrustVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +425,7 @@ func (x *TrustVolumeResponse) String() string {
 func (*TrustVolumeResponse) ProtoMessage() {}
 
 func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,10 +438,10 @@ func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeResponse.ProtoReflect.Descriptor instead.
 func (*TrustVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *TrustVolumeResponse) GetVolume() *VolumeView {
+func (x *TrustVolumeResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -1543,7 +460,7 @@ type ScrubVolumeRequest struct {
 
 func (x *ScrubVolumeRequest) Reset() {
 	*x = ScrubVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +472,7 @@ func (x *ScrubVolumeRequest) String() string {
 func (*ScrubVolumeRequest) ProtoMessage() {}
 
 func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[23]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +485,7 @@ func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ScrubVolumeRequest) GetName() string {
@@ -1587,7 +504,7 @@ func (x *ScrubVolumeRequest) GetRevision() int64 {
 
 type ScrubVolumeResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// The scrub is done once the volume's scrub.finished reaches this number.
 	Number        uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1596,7 +513,7 @@ type ScrubVolumeResponse struct {
 
 func (x *ScrubVolumeResponse) Reset() {
 	*x = ScrubVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +525,7 @@ func (x *ScrubVolumeResponse) String() string {
 func (*ScrubVolumeResponse) ProtoMessage() {}
 
 func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[24]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,10 +538,10 @@ func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *ScrubVolumeResponse) GetVolume() *VolumeView {
+func (x *ScrubVolumeResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -1653,7 +570,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +582,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[25]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +595,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -1724,7 +641,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +653,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[26]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +666,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExportVolumeResponse) GetPart() isExportVolumeResponse_Part {
@@ -1838,7 +755,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +767,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[27]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +780,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ImportVolumeRequest) GetPart() isImportVolumeRequest_Part {
@@ -1911,15 +828,15 @@ type ImportVolumeResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Progress *Progress              `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
 	// Set in the last message.
-	Volume        *VolumeView `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	Warnings      []string    `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Volume        *Volume  `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +848,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[28]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +861,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ImportVolumeResponse) GetProgress() *Progress {
@@ -1954,7 +871,7 @@ func (x *ImportVolumeResponse) GetProgress() *Progress {
 	return nil
 }
 
-func (x *ImportVolumeResponse) GetVolume() *VolumeView {
+func (x *ImportVolumeResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -1980,7 +897,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +909,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[29]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +922,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -2024,14 +941,14 @@ func (x *FlattenVolumeRequest) GetRevision() int64 {
 
 type FlattenVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        *VolumeView            `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +960,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[30]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,10 +973,10 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *FlattenVolumeResponse) GetVolume() *VolumeView {
+func (x *FlattenVolumeResponse) GetVolume() *Volume {
 	if x != nil {
 		return x.Volume
 	}
@@ -2079,7 +996,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[33]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2091,7 +1008,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[33]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2104,7 +1021,7 @@ func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse_Header.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{26, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11, 0}
 }
 
 func (x *ExportVolumeResponse_Header) GetVolume() string {
@@ -2152,7 +1069,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[34]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +1081,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[34]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +1094,7 @@ func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest_Header.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{27, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *ImportVolumeRequest_Header) GetName() string {
@@ -2219,75 +1136,15 @@ var File_argon_v1_volume_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"\xca\x02\n" +
-	"\n" +
-	"VolumeView\x12(\n" +
-	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12.\n" +
-	"\x06status\x18\x02 \x01(\v2\x16.argon.v1.VolumeStatusR\x06status\x12.\n" +
-	"\x06health\x18\x03 \x01(\x0e2\x16.argon.v1.VolumeHealthR\x06health\x12\x16\n" +
-	"\x06advice\x18\x04 \x01(\tR\x06advice\x12\x1a\n" +
-	"\bactivity\x18\x05 \x03(\tR\bactivity\x12,\n" +
-	"\x05usage\x18\x06 \x03(\v2\x16.argon.v1.ReplicaUsageR\x05usage\x12\x12\n" +
-	"\x04base\x18\a \x01(\tR\x04base\x12\x16\n" +
-	"\x06clones\x18\b \x03(\tR\x06clones\x12$\n" +
-	"\x05hints\x18\t \x03(\v2\x0e.argon.v1.HintR\x05hints\"\xee\x03\n" +
-	"\x13CreateVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\breplicas\x18\x03 \x01(\rR\breplicas\x12\x14\n" +
-	"\x05image\x18\x04 \x01(\tR\x05image\x12'\n" +
-	"\x0fsnapshot_volume\x18\x05 \x01(\tR\x0esnapshotVolume\x12\x1a\n" +
-	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12\x14\n" +
-	"\x05trust\x18( \x01(\bR\x05trust\x12+\n" +
-	"\x05store\x18\a \x01(\x0e2\x15.argon.v1.VolumeStoreR\x05store\x12\x0e\n" +
-	"\x02on\x18\b \x01(\tR\x02on\x12A\n" +
-	"\x06labels\x18\t \x03(\v2).argon.v1.CreateVolumeRequest.LabelsEntryR\x06labels\x12+\n" +
-	"\astorage\x18\n" +
-	" \x01(\v2\x11.argon.v1.StorageR\astorage\x12/\n" +
-	"\x13deletion_protection\x18\v \x01(\bR\x12deletionProtection\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"`\n" +
-	"\x14CreateVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"r\n" +
+	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"r\n" +
 	"\x12CloneVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05clone\x18\x02 \x01(\tR\x05clone\x12\x1a\n" +
 	"\bsnapshot\x18\x03 \x01(\tR\bsnapshot\x12\x16\n" +
-	"\x06linked\x18\x04 \x01(\bR\x06linked\"_\n" +
-	"\x13CloneVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xe7\x01\n" +
-	"\x12ListVolumesRequest\x12\x10\n" +
-	"\x03all\x18\x01 \x01(\bR\x03all\x12\x1b\n" +
-	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
-	"\n" +
-	"page_token\x18\x03 \x01(\tR\tpageToken\x12\x1f\n" +
-	"\vname_prefix\x18\x04 \x01(\tR\n" +
-	"namePrefix\x12\x16\n" +
-	"\x06server\x18\x05 \x01(\tR\x06server\x120\n" +
-	"\ahealths\x18\x06 \x03(\x0e2\x16.argon.v1.VolumeHealthR\ahealths\x12\x18\n" +
-	"\amachine\x18\a \x01(\tR\amachine\"m\n" +
-	"\x13ListVolumesResponse\x12.\n" +
-	"\avolumes\x18\x01 \x03(\v2\x14.argon.v1.VolumeViewR\avolumes\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"&\n" +
-	"\x10GetVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"A\n" +
-	"\x11GetVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"(\n" +
-	"\x12WatchVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"C\n" +
-	"\x13WatchVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"\x8f\x01\n" +
-	"\x13RemoveVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +
-	"\x0faccepted_losses\x18\x03 \x03(\tR\x0eacceptedLosses\x12\x1f\n" +
-	"\vaccept_loss\x18\x04 \x01(\bR\n" +
-	"acceptLoss\"\x16\n" +
-	"\x14RemoveVolumeResponse\"*\n" +
+	"\x06linked\x18\x04 \x01(\bR\x06linked\"[\n" +
+	"\x13CloneVolumeResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"*\n" +
 	"\x14ConnectVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\")\n" +
 	"\x15ConnectVolumeResponse\x12\x10\n" +
@@ -2296,44 +1153,20 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x1f\n" +
 	"\vaccept_loss\x18\x03 \x01(\bR\n" +
-	"acceptLoss\"Z\n" +
-	"\x16PromoteReplicaResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x12\n" +
-	"\x04lost\x18\x02 \x01(\tR\x04lost\"d\n" +
-	"\x13ResizeVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\"\xb7\x03\n" +
-	"\x10SetVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12>\n" +
-	"\x06labels\x18\x14 \x03(\v2&.argon.v1.SetVolumeRequest.LabelsEntryR\x06labels\x12#\n" +
-	"\rremove_labels\x18\x15 \x03(\tR\fremoveLabels\x12+\n" +
-	"\astorage\x18\x02 \x01(\v2\x11.argon.v1.StorageR\astorage\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\rR\breplicas\x124\n" +
-	"\x13deletion_protection\x18( \x01(\bH\x00R\x12deletionProtection\x88\x01\x01\x12\x19\n" +
-	"\bnew_name\x18) \x01(\tR\anewName\x12!\n" +
-	"\fallow_damage\x18* \x01(\bR\vallowDamage\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x16\n" +
-	"\x14_deletion_protection\"]\n" +
-	"\x11SetVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"D\n" +
-	"\x14ResizeVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
+	"acceptLoss\"V\n" +
+	"\x16PromoteReplicaResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12\x12\n" +
+	"\x04lost\x18\x02 \x01(\tR\x04lost\"D\n" +
 	"\x12TrustVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"C\n" +
-	"\x13TrustVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\"D\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"?\n" +
+	"\x13TrustVolumeResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\"D\n" +
 	"\x12ScrubVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"[\n" +
-	"\x13ScrubVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x16\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"W\n" +
+	"\x13ScrubVolumeResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\"w\n" +
 	"\x13ExportVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
@@ -2363,44 +1196,23 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x12+\n" +
 	"\astorage\x18\x05 \x01(\v2\x11.argon.v1.StorageR\astorageB\x06\n" +
-	"\x04part\"\x90\x01\n" +
+	"\x04part\"\x8c\x01\n" +
 	"\x14ImportVolumeResponse\x12.\n" +
-	"\bprogress\x18\x01 \x01(\v2\x12.argon.v1.ProgressR\bprogress\x12,\n" +
-	"\x06volume\x18\x02 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume\x12\x1a\n" +
+	"\bprogress\x18\x01 \x01(\v2\x12.argon.v1.ProgressR\bprogress\x12(\n" +
+	"\x06volume\x18\x02 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12\x1a\n" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"F\n" +
 	"\x14FlattenVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"E\n" +
-	"\x15FlattenVolumeResponse\x12,\n" +
-	"\x06volume\x18\x01 \x01(\v2\x14.argon.v1.VolumeViewR\x06volume*\xbb\x01\n" +
-	"\fVolumeHealth\x12\x1d\n" +
-	"\x19VOLUME_HEALTH_UNSPECIFIED\x10\x00\x12\x19\n" +
-	"\x15VOLUME_HEALTH_HEALTHY\x10\x01\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
-	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x052\xf9\v\n" +
-	"\rVolumeService\x12c\n" +
-	"\fCreateVolume\x12\x1d.argon.v1.CreateVolumeRequest\x1a\x1e.argon.v1.CreateVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\x06\x18\x018\x01@\x03\x12`\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"A\n" +
+	"\x15FlattenVolumeResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume2\xc2\x06\n" +
+	"\rVolumeService\x12`\n" +
 	"\vCloneVolume\x12\x1c.argon.v1.CloneVolumeRequest\x1a\x1d.argon.v1.CloneVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\x06\x18\x018\x01@\x03\x12b\n" +
-	"\vListVolumes\x12\x1c.argon.v1.ListVolumesRequest\x1a\x1d.argon.v1.ListVolumesResponse\"\x16\x8a\xb5\x18\x12\n" +
-	"\x06volume\x10\x01\x18\x01 \x018\x01@\x01\x12b\n" +
-	"\tGetVolume\x12\x1a.argon.v1.GetVolumeRequest\x1a\x1b.argon.v1.GetVolumeResponse\"\x1c\x8a\xb5\x18\x18\n" +
-	"\x06volume\x10\x01\x18\x01 \x028\x01@\x01*\x04name\x12b\n" +
-	"\vWatchVolume\x12\x1c.argon.v1.WatchVolumeRequest\x1a\x1d.argon.v1.WatchVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\x01\x18\x018\x01@\x010\x01\x12c\n" +
-	"\fRemoveVolume\x12\x1d.argon.v1.RemoveVolumeRequest\x1a\x1e.argon.v1.RemoveVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\b\x18\x018\x01@\x03\x12h\n" +
+	"\x06volume\x10\x06\x18\x018\x01@\x03\x12h\n" +
 	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\x04\x18\x018\x03@\x040\x01\x12i\n" +
 	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\a\x18\x018\x03@\x04\x12c\n" +
-	"\fResizeVolume\x12\x1d.argon.v1.ResizeVolumeRequest\x1a\x1e.argon.v1.ResizeVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\a\x18\x018\x01@\x03\x12Z\n" +
-	"\tSetVolume\x12\x1a.argon.v1.SetVolumeRequest\x1a\x1b.argon.v1.SetVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\a\x18\x018\x01@\x03\x12f\n" +
+	"\x06volume\x10\a\x18\x018\x03@\x04\x12f\n" +
 	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\a\x18\x018\x01@\x03\x12`\n" +
 	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
@@ -2424,117 +1236,63 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_service_proto_rawDescData
 }
 
-var file_argon_v1_volume_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_argon_v1_volume_service_proto_goTypes = []any{
-	(VolumeHealth)(0),                   // 0: argon.v1.VolumeHealth
-	(*VolumeView)(nil),                  // 1: argon.v1.VolumeView
-	(*CreateVolumeRequest)(nil),         // 2: argon.v1.CreateVolumeRequest
-	(*CreateVolumeResponse)(nil),        // 3: argon.v1.CreateVolumeResponse
-	(*CloneVolumeRequest)(nil),          // 4: argon.v1.CloneVolumeRequest
-	(*CloneVolumeResponse)(nil),         // 5: argon.v1.CloneVolumeResponse
-	(*ListVolumesRequest)(nil),          // 6: argon.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),         // 7: argon.v1.ListVolumesResponse
-	(*GetVolumeRequest)(nil),            // 8: argon.v1.GetVolumeRequest
-	(*GetVolumeResponse)(nil),           // 9: argon.v1.GetVolumeResponse
-	(*WatchVolumeRequest)(nil),          // 10: argon.v1.WatchVolumeRequest
-	(*WatchVolumeResponse)(nil),         // 11: argon.v1.WatchVolumeResponse
-	(*RemoveVolumeRequest)(nil),         // 12: argon.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil),        // 13: argon.v1.RemoveVolumeResponse
-	(*ConnectVolumeRequest)(nil),        // 14: argon.v1.ConnectVolumeRequest
-	(*ConnectVolumeResponse)(nil),       // 15: argon.v1.ConnectVolumeResponse
-	(*PromoteReplicaRequest)(nil),       // 16: argon.v1.PromoteReplicaRequest
-	(*PromoteReplicaResponse)(nil),      // 17: argon.v1.PromoteReplicaResponse
-	(*ResizeVolumeRequest)(nil),         // 18: argon.v1.ResizeVolumeRequest
-	(*SetVolumeRequest)(nil),            // 19: argon.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),           // 20: argon.v1.SetVolumeResponse
-	(*ResizeVolumeResponse)(nil),        // 21: argon.v1.ResizeVolumeResponse
-	(*TrustVolumeRequest)(nil),          // 22: argon.v1.TrustVolumeRequest
-	(*TrustVolumeResponse)(nil),         // 23: argon.v1.TrustVolumeResponse
-	(*ScrubVolumeRequest)(nil),          // 24: argon.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),         // 25: argon.v1.ScrubVolumeResponse
-	(*ExportVolumeRequest)(nil),         // 26: argon.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),        // 27: argon.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),         // 28: argon.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),        // 29: argon.v1.ImportVolumeResponse
-	(*FlattenVolumeRequest)(nil),        // 30: argon.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),       // 31: argon.v1.FlattenVolumeResponse
-	nil,                                 // 32: argon.v1.CreateVolumeRequest.LabelsEntry
-	nil,                                 // 33: argon.v1.SetVolumeRequest.LabelsEntry
-	(*ExportVolumeResponse_Header)(nil), // 34: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 35: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 36: argon.v1.Volume
-	(*VolumeStatus)(nil),                // 37: argon.v1.VolumeStatus
-	(*ReplicaUsage)(nil),                // 38: argon.v1.ReplicaUsage
-	(*Hint)(nil),                        // 39: argon.v1.Hint
-	(VolumeStore)(0),                    // 40: argon.v1.VolumeStore
-	(*Storage)(nil),                     // 41: argon.v1.Storage
-	(*Progress)(nil),                    // 42: argon.v1.Progress
+	(*CloneVolumeRequest)(nil),          // 0: argon.v1.CloneVolumeRequest
+	(*CloneVolumeResponse)(nil),         // 1: argon.v1.CloneVolumeResponse
+	(*ConnectVolumeRequest)(nil),        // 2: argon.v1.ConnectVolumeRequest
+	(*ConnectVolumeResponse)(nil),       // 3: argon.v1.ConnectVolumeResponse
+	(*PromoteReplicaRequest)(nil),       // 4: argon.v1.PromoteReplicaRequest
+	(*PromoteReplicaResponse)(nil),      // 5: argon.v1.PromoteReplicaResponse
+	(*TrustVolumeRequest)(nil),          // 6: argon.v1.TrustVolumeRequest
+	(*TrustVolumeResponse)(nil),         // 7: argon.v1.TrustVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 8: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 9: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 10: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 11: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 12: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 13: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 14: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 15: argon.v1.FlattenVolumeResponse
+	(*ExportVolumeResponse_Header)(nil), // 16: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 17: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 18: argon.v1.Volume
+	(*Progress)(nil),                    // 19: argon.v1.Progress
+	(*Storage)(nil),                     // 20: argon.v1.Storage
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	36, // 0: argon.v1.VolumeView.volume:type_name -> argon.v1.Volume
-	37, // 1: argon.v1.VolumeView.status:type_name -> argon.v1.VolumeStatus
-	0,  // 2: argon.v1.VolumeView.health:type_name -> argon.v1.VolumeHealth
-	38, // 3: argon.v1.VolumeView.usage:type_name -> argon.v1.ReplicaUsage
-	39, // 4: argon.v1.VolumeView.hints:type_name -> argon.v1.Hint
-	40, // 5: argon.v1.CreateVolumeRequest.store:type_name -> argon.v1.VolumeStore
-	32, // 6: argon.v1.CreateVolumeRequest.labels:type_name -> argon.v1.CreateVolumeRequest.LabelsEntry
-	41, // 7: argon.v1.CreateVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 8: argon.v1.CreateVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 9: argon.v1.CloneVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	0,  // 10: argon.v1.ListVolumesRequest.healths:type_name -> argon.v1.VolumeHealth
-	1,  // 11: argon.v1.ListVolumesResponse.volumes:type_name -> argon.v1.VolumeView
-	1,  // 12: argon.v1.GetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 13: argon.v1.WatchVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 14: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.VolumeView
-	33, // 15: argon.v1.SetVolumeRequest.labels:type_name -> argon.v1.SetVolumeRequest.LabelsEntry
-	41, // 16: argon.v1.SetVolumeRequest.storage:type_name -> argon.v1.Storage
-	1,  // 17: argon.v1.SetVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 18: argon.v1.ResizeVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 19: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 20: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	34, // 21: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	42, // 22: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	35, // 23: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	42, // 24: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	1,  // 25: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	1,  // 26: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.VolumeView
-	41, // 27: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
-	2,  // 28: argon.v1.VolumeService.CreateVolume:input_type -> argon.v1.CreateVolumeRequest
-	4,  // 29: argon.v1.VolumeService.CloneVolume:input_type -> argon.v1.CloneVolumeRequest
-	6,  // 30: argon.v1.VolumeService.ListVolumes:input_type -> argon.v1.ListVolumesRequest
-	8,  // 31: argon.v1.VolumeService.GetVolume:input_type -> argon.v1.GetVolumeRequest
-	10, // 32: argon.v1.VolumeService.WatchVolume:input_type -> argon.v1.WatchVolumeRequest
-	12, // 33: argon.v1.VolumeService.RemoveVolume:input_type -> argon.v1.RemoveVolumeRequest
-	14, // 34: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	16, // 35: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	18, // 36: argon.v1.VolumeService.ResizeVolume:input_type -> argon.v1.ResizeVolumeRequest
-	19, // 37: argon.v1.VolumeService.SetVolume:input_type -> argon.v1.SetVolumeRequest
-	30, // 38: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	22, // 39: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
-	24, // 40: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	26, // 41: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	28, // 42: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	3,  // 43: argon.v1.VolumeService.CreateVolume:output_type -> argon.v1.CreateVolumeResponse
-	5,  // 44: argon.v1.VolumeService.CloneVolume:output_type -> argon.v1.CloneVolumeResponse
-	7,  // 45: argon.v1.VolumeService.ListVolumes:output_type -> argon.v1.ListVolumesResponse
-	9,  // 46: argon.v1.VolumeService.GetVolume:output_type -> argon.v1.GetVolumeResponse
-	11, // 47: argon.v1.VolumeService.WatchVolume:output_type -> argon.v1.WatchVolumeResponse
-	13, // 48: argon.v1.VolumeService.RemoveVolume:output_type -> argon.v1.RemoveVolumeResponse
-	15, // 49: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	17, // 50: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	21, // 51: argon.v1.VolumeService.ResizeVolume:output_type -> argon.v1.ResizeVolumeResponse
-	20, // 52: argon.v1.VolumeService.SetVolume:output_type -> argon.v1.SetVolumeResponse
-	31, // 53: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	23, // 54: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
-	25, // 55: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	27, // 56: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	29, // 57: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	43, // [43:58] is the sub-list for method output_type
-	28, // [28:43] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	18, // 0: argon.v1.CloneVolumeResponse.volume:type_name -> argon.v1.Volume
+	18, // 1: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.Volume
+	18, // 2: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.Volume
+	18, // 3: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.Volume
+	16, // 4: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	19, // 5: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	17, // 6: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	19, // 7: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	18, // 8: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.Volume
+	18, // 9: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.Volume
+	20, // 10: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
+	0,  // 11: argon.v1.VolumeService.CloneVolume:input_type -> argon.v1.CloneVolumeRequest
+	2,  // 12: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	4,  // 13: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	14, // 14: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	6,  // 15: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	8,  // 16: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	10, // 17: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	12, // 18: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	1,  // 19: argon.v1.VolumeService.CloneVolume:output_type -> argon.v1.CloneVolumeResponse
+	3,  // 20: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	5,  // 21: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	15, // 22: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	7,  // 23: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	9,  // 24: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	11, // 25: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	13, // 26: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	19, // [19:27] is the sub-list for method output_type
+	11, // [11:19] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -2542,18 +1300,16 @@ func file_argon_v1_volume_service_proto_init() {
 	if File_argon_v1_volume_service_proto != nil {
 		return
 	}
-	file_argon_v1_error_proto_init()
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_msgTypes[18].OneofWrappers = []any{}
-	file_argon_v1_volume_service_proto_msgTypes[26].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[11].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
 		(*ExportVolumeResponse_Zeros)(nil),
 		(*ExportVolumeResponse_Progress)(nil),
 	}
-	file_argon_v1_volume_service_proto_msgTypes[27].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[12].OneofWrappers = []any{
 		(*ImportVolumeRequest_Header_)(nil),
 		(*ImportVolumeRequest_Data)(nil),
 	}
@@ -2562,14 +1318,13 @@ func file_argon_v1_volume_service_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   35,
+			NumEnums:      0,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_argon_v1_volume_service_proto_goTypes,
 		DependencyIndexes: file_argon_v1_volume_service_proto_depIdxs,
-		EnumInfos:         file_argon_v1_volume_service_proto_enumTypes,
 		MessageInfos:      file_argon_v1_volume_service_proto_msgTypes,
 	}.Build()
 	File_argon_v1_volume_service_proto = out.File

@@ -207,7 +207,7 @@ func (x *WatchedObject) GetView() isWatchedObject_View {
 	return nil
 }
 
-func (x *WatchedObject) GetMachine() *MachineView {
+func (x *WatchedObject) GetMachine() *Machine {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Machine); ok {
 			return x.Machine
@@ -216,7 +216,7 @@ func (x *WatchedObject) GetMachine() *MachineView {
 	return nil
 }
 
-func (x *WatchedObject) GetApp() *AppView {
+func (x *WatchedObject) GetApp() *App {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_App); ok {
 			return x.App
@@ -225,7 +225,7 @@ func (x *WatchedObject) GetApp() *AppView {
 	return nil
 }
 
-func (x *WatchedObject) GetShare() *ShareView {
+func (x *WatchedObject) GetShare() *Share {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Share); ok {
 			return x.Share
@@ -234,7 +234,7 @@ func (x *WatchedObject) GetShare() *ShareView {
 	return nil
 }
 
-func (x *WatchedObject) GetVolume() *VolumeView {
+func (x *WatchedObject) GetVolume() *Volume {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Volume); ok {
 			return x.Volume
@@ -306,7 +306,7 @@ func (x *WatchedObject) GetServer() *ServerView {
 	return nil
 }
 
-func (x *WatchedObject) GetStore() *StoreView {
+func (x *WatchedObject) GetStore() *Store {
 	if x != nil {
 		if x, ok := x.View.(*WatchedObject_Store); ok {
 			return x.Store
@@ -339,19 +339,19 @@ type isWatchedObject_View interface {
 
 type WatchedObject_Machine struct {
 	// Virtual machines only. Instances are part of their app.
-	Machine *MachineView `protobuf:"bytes,2,opt,name=machine,proto3,oneof"`
+	Machine *Machine `protobuf:"bytes,2,opt,name=machine,proto3,oneof"`
 }
 
 type WatchedObject_App struct {
-	App *AppView `protobuf:"bytes,3,opt,name=app,proto3,oneof"`
+	App *App `protobuf:"bytes,3,opt,name=app,proto3,oneof"`
 }
 
 type WatchedObject_Share struct {
-	Share *ShareView `protobuf:"bytes,4,opt,name=share,proto3,oneof"`
+	Share *Share `protobuf:"bytes,4,opt,name=share,proto3,oneof"`
 }
 
 type WatchedObject_Volume struct {
-	Volume *VolumeView `protobuf:"bytes,5,opt,name=volume,proto3,oneof"`
+	Volume *Volume `protobuf:"bytes,5,opt,name=volume,proto3,oneof"`
 }
 
 type WatchedObject_Image struct {
@@ -383,7 +383,7 @@ type WatchedObject_Server struct {
 }
 
 type WatchedObject_Store struct {
-	Store *StoreView `protobuf:"bytes,13,opt,name=store,proto3,oneof"`
+	Store *Store `protobuf:"bytes,13,opt,name=store,proto3,oneof"`
 }
 
 type WatchedObject_Project struct {
@@ -426,7 +426,7 @@ var File_argon_v1_watch_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x1eargon/v1/machine_service.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x1cargon/v1/store_service.proto\x1a\x1bargon/v1/task_service.proto\x1a\x1dargon/v1/volume_service.proto\"\x15\n" +
+	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x1bargon/v1/task_service.proto\x1a\x15argon/v1/volume.proto\"\x15\n" +
 	"\x13WatchClusterRequest\"\xdd\x01\n" +
 	"\x14WatchClusterResponse\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.argon.v1.WatchedObjectR\aobjects\x12\x1f\n" +
@@ -434,13 +434,13 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"removedIds\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x120\n" +
 	"\x06status\x18\x04 \x01(\v2\x18.argon.v1.StatusResponseR\x06status\x12'\n" +
-	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xc8\x05\n" +
+	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xb4\x05\n" +
 	"\rWatchedObject\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
-	"\amachine\x18\x02 \x01(\v2\x15.argon.v1.MachineViewH\x00R\amachine\x12%\n" +
-	"\x03app\x18\x03 \x01(\v2\x11.argon.v1.AppViewH\x00R\x03app\x12+\n" +
-	"\x05share\x18\x04 \x01(\v2\x13.argon.v1.ShareViewH\x00R\x05share\x12.\n" +
-	"\x06volume\x18\x05 \x01(\v2\x14.argon.v1.VolumeViewH\x00R\x06volume\x12'\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12-\n" +
+	"\amachine\x18\x02 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
+	"\x03app\x18\x03 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12'\n" +
+	"\x05share\x18\x04 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x12*\n" +
+	"\x06volume\x18\x05 \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12'\n" +
 	"\x05image\x18\x06 \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12:\n" +
 	"\n" +
 	"checkpoint\x18\a \x01(\v2\x18.argon.v1.CheckpointViewH\x00R\n" +
@@ -451,8 +451,8 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\rfirewall_rule\x18\n" +
 	" \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x12*\n" +
 	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12.\n" +
-	"\x06server\x18\f \x01(\v2\x14.argon.v1.ServerViewH\x00R\x06server\x12+\n" +
-	"\x05store\x18\r \x01(\v2\x13.argon.v1.StoreViewH\x00R\x05store\x12-\n" +
+	"\x06server\x18\f \x01(\v2\x14.argon.v1.ServerViewH\x00R\x06server\x12'\n" +
+	"\x05store\x18\r \x01(\v2\x0f.argon.v1.StoreH\x00R\x05store\x12-\n" +
 	"\aproject\x18\x0e \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12$\n" +
 	"\x04task\x18\x0f \x01(\v2\x0e.argon.v1.TaskH\x00R\x04taskB\x06\n" +
 	"\x04view2v\n" +
@@ -479,10 +479,10 @@ var file_argon_v1_watch_service_proto_goTypes = []any{
 	(*WatchedObject)(nil),        // 2: argon.v1.WatchedObject
 	(*StatusResponse)(nil),       // 3: argon.v1.StatusResponse
 	(*Event)(nil),                // 4: argon.v1.Event
-	(*MachineView)(nil),          // 5: argon.v1.MachineView
-	(*AppView)(nil),              // 6: argon.v1.AppView
-	(*ShareView)(nil),            // 7: argon.v1.ShareView
-	(*VolumeView)(nil),           // 8: argon.v1.VolumeView
+	(*Machine)(nil),              // 5: argon.v1.Machine
+	(*App)(nil),                  // 6: argon.v1.App
+	(*Share)(nil),                // 7: argon.v1.Share
+	(*Volume)(nil),               // 8: argon.v1.Volume
 	(*Image)(nil),                // 9: argon.v1.Image
 	(*CheckpointView)(nil),       // 10: argon.v1.CheckpointView
 	(*Network)(nil),              // 11: argon.v1.Network
@@ -490,7 +490,7 @@ var file_argon_v1_watch_service_proto_goTypes = []any{
 	(*FirewallRule)(nil),         // 13: argon.v1.FirewallRule
 	(*Secret)(nil),               // 14: argon.v1.Secret
 	(*ServerView)(nil),           // 15: argon.v1.ServerView
-	(*StoreView)(nil),            // 16: argon.v1.StoreView
+	(*Store)(nil),                // 16: argon.v1.Store
 	(*Project)(nil),              // 17: argon.v1.Project
 	(*Task)(nil),                 // 18: argon.v1.Task
 }
@@ -498,10 +498,10 @@ var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.WatchClusterResponse.objects:type_name -> argon.v1.WatchedObject
 	3,  // 1: argon.v1.WatchClusterResponse.status:type_name -> argon.v1.StatusResponse
 	4,  // 2: argon.v1.WatchClusterResponse.events:type_name -> argon.v1.Event
-	5,  // 3: argon.v1.WatchedObject.machine:type_name -> argon.v1.MachineView
-	6,  // 4: argon.v1.WatchedObject.app:type_name -> argon.v1.AppView
-	7,  // 5: argon.v1.WatchedObject.share:type_name -> argon.v1.ShareView
-	8,  // 6: argon.v1.WatchedObject.volume:type_name -> argon.v1.VolumeView
+	5,  // 3: argon.v1.WatchedObject.machine:type_name -> argon.v1.Machine
+	6,  // 4: argon.v1.WatchedObject.app:type_name -> argon.v1.App
+	7,  // 5: argon.v1.WatchedObject.share:type_name -> argon.v1.Share
+	8,  // 6: argon.v1.WatchedObject.volume:type_name -> argon.v1.Volume
 	9,  // 7: argon.v1.WatchedObject.image:type_name -> argon.v1.Image
 	10, // 8: argon.v1.WatchedObject.checkpoint:type_name -> argon.v1.CheckpointView
 	11, // 9: argon.v1.WatchedObject.network:type_name -> argon.v1.Network
@@ -509,7 +509,7 @@ var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	13, // 11: argon.v1.WatchedObject.firewall_rule:type_name -> argon.v1.FirewallRule
 	14, // 12: argon.v1.WatchedObject.secret:type_name -> argon.v1.Secret
 	15, // 13: argon.v1.WatchedObject.server:type_name -> argon.v1.ServerView
-	16, // 14: argon.v1.WatchedObject.store:type_name -> argon.v1.StoreView
+	16, // 14: argon.v1.WatchedObject.store:type_name -> argon.v1.Store
 	17, // 15: argon.v1.WatchedObject.project:type_name -> argon.v1.Project
 	18, // 16: argon.v1.WatchedObject.task:type_name -> argon.v1.Task
 	0,  // 17: argon.v1.WatchService.WatchCluster:input_type -> argon.v1.WatchClusterRequest
@@ -527,22 +527,22 @@ func file_argon_v1_watch_service_proto_init() {
 		return
 	}
 	file_argon_v1_access_proto_init()
-	file_argon_v1_app_service_proto_init()
+	file_argon_v1_app_proto_init()
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_cluster_service_proto_init()
 	file_argon_v1_event_proto_init()
 	file_argon_v1_firewall_proto_init()
 	file_argon_v1_floating_ip_proto_init()
 	file_argon_v1_image_proto_init()
-	file_argon_v1_machine_service_proto_init()
+	file_argon_v1_machine_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_service_proto_init()
 	file_argon_v1_share_service_proto_init()
-	file_argon_v1_store_service_proto_init()
+	file_argon_v1_store_proto_init()
 	file_argon_v1_task_service_proto_init()
-	file_argon_v1_volume_service_proto_init()
+	file_argon_v1_volume_proto_init()
 	file_argon_v1_watch_service_proto_msgTypes[2].OneofWrappers = []any{
 		(*WatchedObject_Machine)(nil),
 		(*WatchedObject_App)(nil),

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
@@ -76,7 +77,7 @@ func (s *Services) caFor(instanceID string) (*credential.CA, credential.Owner, e
 }
 
 // ownerOf returns the names and addresses for an instance's certificate.
-func ownerOf(st *catalog.State, c *argonv1.Machine) credential.Owner {
+func ownerOf(st *catalog.State, c *catalogv1.Machine) credential.Owner {
 	owner := credential.Owner{App: c.GetInstanceOf().GetApp(), Instance: int(c.GetInstanceOf().GetNumber())}
 	for _, name := range []string{owner.App, c.GetMeta().GetName()} {
 		owner.Names = append(owner.Names, name)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/cephclient"
 	"github.com/argon-cluster/argon/internal/app/container"
@@ -32,7 +33,7 @@ const cephTimeout = time.Minute
 // AddShares adds the shares that a starting instance mounts to its container's spec. dir is the
 // instance's persistent directory on this server.
 func AddShares(
-	ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *argonv1.Machine, dir string, to *container.Spec,
+	ctx context.Context, st *catalog.State, ceph *cephclient.Clients, m *catalogv1.Machine, dir string, to *container.Spec,
 ) (err error) {
 	st = st.InProjectOf(m)
 	if to.Shares, err = sharerecord.Mounts(st, m); err != nil {

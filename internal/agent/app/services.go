@@ -13,7 +13,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/app/credential"
@@ -135,7 +135,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 }
 
 // identify returns the identity that is exposed to an instance.
-func identify(st *catalog.State, c *argonv1.Machine) services.Instance {
+func identify(st *catalog.State, c *catalogv1.Machine) services.Instance {
 	on := st.Servers.Get(c.GetAssignment().GetServerId())
 	who := services.Instance{
 		AppID: c.GetInstanceOf().GetAppId(), App: c.GetInstanceOf().GetApp(), Index: int(c.GetInstanceOf().GetNumber()),

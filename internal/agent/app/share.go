@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
@@ -27,7 +28,7 @@ import (
 // addFileServerServices mounts the Argon binary and the host's NFS-Ganesha into a file server's
 // container, and adds the socket from which the file server learns its clients.
 func (s *Services) addFileServerServices(
-	to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, m *argonv1.Machine,
+	to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, m *catalogv1.Machine,
 ) error {
 	if err := mountArgon(to, share.BinaryPath); err != nil {
 		return err
@@ -51,7 +52,7 @@ func (s *Services) addFileServerServices(
 
 // serveFileServer sends a file server its export and receives its usage, until the connection fails
 // or ctx is done. The file server reconnects after a failure.
-func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *argonv1.Machine) {
+func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *catalogv1.Machine) {
 	name := record.QualifiedName(m)
 	defer s.shareUsage.set(name, nil)
 	g, ctx := errgroup.WithContext(ctx)

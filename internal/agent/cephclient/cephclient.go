@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -45,7 +45,7 @@ func (c *Clients) Client(ctx context.Context, name string) (*cephcli.Client, err
 }
 
 // Key returns a store's CephX key.
-func (c *Clients) Key(ctx context.Context, store *argonv1.Store) (string, error) {
+func (c *Clients) Key(ctx context.Context, store *catalogv1.Store) (string, error) {
 	key, err := c.key(ctx, c.view.State(), store.GetCeph().GetKeySecret())
 	if err != nil {
 		return "", fmt.Errorf("read the key of store %s: %w", store.GetMeta().GetName(), err)

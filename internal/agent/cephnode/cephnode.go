@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -47,7 +48,7 @@ type Supervisor interface {
 // Clients provides access to a store by name.
 type Clients interface {
 	Client(ctx context.Context, name string) (*cephcli.Client, error)
-	Key(ctx context.Context, store *argonv1.Store) (string, error)
+	Key(ctx context.Context, store *catalogv1.Store) (string, error)
 }
 
 // Reconciler manages one server's Ceph daemons.
@@ -170,12 +171,12 @@ func (r *Reconciler) setServices(ctx context.Context, desired []proc.Service) er
 // pass is one reconciliation against one version of the store's record.
 type pass struct {
 	*Reconciler
-	store *argonv1.Store
+	store *catalogv1.Store
 	node  deploy.Node
 }
 
 // update changes the store's record. It does not contact the catalog if the record already matches.
-func (p pass) update(ctx context.Context, change func(*argonv1.Store)) error {
+func (p pass) update(ctx context.Context, change func(*catalogv1.Store)) error {
 	next := proto.CloneOf(p.store)
 	if change(next); proto.Equal(next, p.store) {
 		return nil
@@ -225,7 +226,7 @@ func (p pass) reconcileMonitor(ctx context.Context, m *argonv1.CephMonitor) (err
 	case d.GetMonitors()[0] == m:
 		err = p.bootstrap(ctx, m.GetName())
 	}
-	return errors.Join(err, p.update(ctx, func(s *argonv1.Store) {
+	return errors.Join(err, p.update(ctx, func(s *catalogv1.Store) {
 		if current := cephrecord.MonitorOn(s, p.ServerID); current != nil {
 			current.Problem = problem(err)
 		}
@@ -240,7 +241,7 @@ func (p pass) bootstrap(ctx context.Context, name string) error {
 	if err := p.node.Bootstrap(ctx, name, key); err != nil {
 		return err
 	}
-	return p.update(ctx, func(s *argonv1.Store) { s.Deployment.Bootstrapped = true })
+	return p.update(ctx, func(s *catalogv1.Store) { s.Deployment.Bootstrapped = true })
 }
 
 func (p pass) prepareMonitor(ctx context.Context, name string) error {
@@ -275,7 +276,7 @@ func (p pass) reconcileDisk(ctx context.Context, d *argonv1.CephDisk) (err error
 
 // updateDisk changes a disk's entry, unless the disk has entered another phase.
 func (p pass) updateDisk(ctx context.Context, d *argonv1.CephDisk, change func(*argonv1.CephDisk)) error {
-	return p.update(ctx, func(s *argonv1.Store) {
+	return p.update(ctx, func(s *catalogv1.Store) {
 		for _, current := range s.GetDeployment().GetDisks() {
 			if current.GetUuid() == d.GetUuid() && current.GetPhase() == d.GetPhase() {
 				change(current)
@@ -300,7 +301,7 @@ func (p pass) erase(ctx context.Context, d *argonv1.CephDisk) error {
 	if err := errors.Join(diskOf(d).Erase(), p.node.Remove(diskOf(d).Daemon())); err != nil {
 		return err
 	}
-	return p.update(ctx, func(s *argonv1.Store) {
+	return p.update(ctx, func(s *catalogv1.Store) {
 		s.Deployment.Disks = slices.DeleteFunc(s.Deployment.Disks, func(other *argonv1.CephDisk) bool {
 			return other.GetUuid() == d.GetUuid()
 		})
@@ -320,7 +321,7 @@ func (p pass) destroy(ctx context.Context) error {
 	if err := os.RemoveAll(p.node.Dir); err != nil {
 		return err
 	}
-	return p.update(ctx, func(s *argonv1.Store) {
+	return p.update(ctx, func(s *catalogv1.Store) {
 		cephrecord.DropCephServers(s.GetDeployment(), func(id string) bool { return id == p.ServerID })
 	})
 }

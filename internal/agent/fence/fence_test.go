@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -92,7 +93,7 @@ type fixture struct {
 	events   []string
 }
 
-func newFixture(t *testing.T, machines ...*argonv1.Machine) *fixture {
+func newFixture(t *testing.T, machines ...*catalogv1.Machine) *fixture {
 	c := agenttest.NewCatalog(t)
 	f := &fixture{t: t, now: time.Hour, guests: fakeSupervisor{guests: map[string]*supervisor.Guest{}}}
 	f.Coordinator = New(Options{
@@ -155,8 +156,8 @@ func TestRecovery(t *testing.T) {
 	f := newFixture(t, newMachine("db", 1), newMachine("moved", 1), web)
 	before := f.networks.lease
 	f.lapse()
-	_, err := f.Store.Machines.Update(t.Context(), "moved", func(m *argonv1.Machine) error {
-		m.Assignment = &argonv1.Assignment{ServerId: "other", Epoch: 2}
+	_, err := f.Store.Machines.Update(t.Context(), "moved", func(m *catalogv1.Machine) error {
+		m.Assignment = &catalogv1.Assignment{ServerId: "other", Epoch: 2}
 		return nil
 	})
 	f.must(err)
@@ -234,7 +235,7 @@ func TestFlagOutlastsPermit(t *testing.T) {
 		},
 		"stay": {
 			func(f *fixture, on bool) error {
-				_, err := f.Store.Machines.Update(f.t.Context(), "db", func(m *argonv1.Machine) error {
+				_, err := f.Store.Machines.Update(f.t.Context(), "db", func(m *catalogv1.Machine) error {
 					if m.Spec = (&argonv1.MachineSpec{}); on {
 						m.Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_STAY
 					}
@@ -269,7 +270,7 @@ func TestFlagOutlastsPermit(t *testing.T) {
 }
 
 func TestPromises(t *testing.T) {
-	withVolumes := func(id string, volumes ...string) *argonv1.Machine {
+	withVolumes := func(id string, volumes ...string) *catalogv1.Machine {
 		m := newMachine(id, 1)
 		m.Spec.VolumeIds = volumes
 		return m

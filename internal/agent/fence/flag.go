@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -86,7 +87,7 @@ func (c *Coordinator) flags(st *catalog.State, guests []guest) []flag {
 		flags = append(flags, flag{
 			key: g.ID, desired: record.Stays(m), recorded: m.GetAssignment().GetUnfenced(),
 			write: func(ctx context.Context, value bool) error {
-				_, err := c.Store.Machines.Update(ctx, g.machineID, func(m *argonv1.Machine) error {
+				_, err := c.Store.Machines.Update(ctx, g.machineID, func(m *catalogv1.Machine) error {
 					if !reconcile.AssignedTo(m, c.ServerID) || m.GetAssignment().GetEpoch() != g.epoch {
 						return reconcile.ErrStale
 					}

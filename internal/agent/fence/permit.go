@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/network"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -25,7 +26,7 @@ type guest struct {
 
 // assigned returns the guest's machine if the guest belongs to the machine's current assignment on
 // the given server, and nil otherwise.
-func (g guest) assigned(st *catalog.State, serverID string) *argonv1.Machine {
+func (g guest) assigned(st *catalog.State, serverID string) *catalogv1.Machine {
 	if m := st.Machines.Get(g.machineID); reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch {
 		return m
 	}
@@ -95,7 +96,7 @@ func suspendsFencing(st *catalog.State, hasGuests bool) bool {
 // stateless reports whether m is an app instance that does no harm if its replacement starts while
 // it is still running. An instance on a bridged network does harm, because both would answer for one
 // IP address on the physical network.
-func stateless(st *catalog.State, m *argonv1.Machine) bool {
+func stateless(st *catalog.State, m *catalogv1.Machine) bool {
 	bridged := func(nic *argonv1.NetworkInterface) bool {
 		return st.Networks.Get(nic.GetNetworkId()).GetSpec().GetOverlay() == nil
 	}

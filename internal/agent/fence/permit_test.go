@@ -19,7 +19,7 @@ type permitCase struct {
 	grounds
 	st     *catalog.State
 	server *argonv1.Server
-	m      *argonv1.Machine
+	m      *catalogv1.Machine
 	g      guest
 }
 
@@ -94,8 +94,8 @@ func TestPermit(t *testing.T) {
 }
 
 // newMachine returns a machine that is assigned to server s.
-func newMachine(id string, epoch uint64) *argonv1.Machine {
-	return &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{ServerId: "s", Epoch: epoch},
+func newMachine(id string, epoch uint64) *catalogv1.Machine {
+	return &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{}, Assignment: &catalogv1.Assignment{ServerId: "s", Epoch: epoch},
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -18,13 +19,13 @@ import (
 // Seeds builds cloud-init seed images. It implements agent/machine.Seeds.
 type Seeds struct {
 	// Secrets resolves the secrets of a machine's container.
-	Secrets func(context.Context, *argonv1.Machine) (secrets.Resolved, error)
+	Secrets func(context.Context, *catalogv1.Machine) (secrets.Resolved, error)
 	// State returns this server's view of the catalog, which has the addresses of shares.
 	State func() *catalog.State
 }
 
 // Write implements agent/machine.Seeds.
-func (s Seeds) Write(ctx context.Context, dir string, m *argonv1.Machine) (string, error) {
+func (s Seeds) Write(ctx context.Context, dir string, m *catalogv1.Machine) (string, error) {
 	if m.GetSpec().GetContainer() != nil {
 		resolved, err := s.Secrets(ctx, m)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"maps"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -62,7 +63,7 @@ type imageUse struct {
 // The image parameter is nil if the image's record was deleted. The copy is then deleted too,
 // unless it is in use on this server. This differs from volume replicas, which are not deleted when
 // their record is missing.
-func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
+func nextForImage(image *catalogv1.Image, serverID string, here, hasSource bool, use imageUse) imageStep {
 	c := copyOn(image, serverID)
 	switch {
 	case c == nil && here && use.read && image != nil:
@@ -91,7 +92,7 @@ func nextForImage(image *argonv1.Image, serverID string, here, hasSource bool, u
 // that last ran there.
 func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 	ids := map[string]bool{}
-	for _, machines := range []iter.Seq[*argonv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
+	for _, machines := range []iter.Seq[*catalogv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
 		for m := range machines {
 			for _, id := range st.ImagesToRun(m) {
 				ids[id] = true
@@ -102,7 +103,7 @@ func imagesToRun(st *catalog.State, serverID string) map[string]bool {
 }
 
 // copyOn returns a server's copy of an image, or nil if it has none.
-func copyOn(image *argonv1.Image, serverID string) *argonv1.ImageCopy {
+func copyOn(image *catalogv1.Image, serverID string) *argonv1.ImageCopy {
 	for _, c := range image.GetCopies() {
 		if c.GetServerId() == serverID {
 			return c
@@ -169,7 +170,7 @@ func (rc *Reconciler) observeRecord(st *catalog.State, id string) (lost bool) {
 }
 
 // imageSources returns the other live servers that have a ready copy of the image.
-func (p *Pass) imageSources(image *argonv1.Image) []*argonv1.Server {
+func (p *Pass) imageSources(image *catalogv1.Image) []*argonv1.Server {
 	var from []*argonv1.Server
 	for _, c := range image.GetCopies() {
 		s := p.plan.State.Servers.Get(c.GetServerId())
@@ -180,7 +181,7 @@ func (p *Pass) imageSources(image *argonv1.Image) []*argonv1.Server {
 	return from
 }
 
-func (rc *Reconciler) fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
+func (rc *Reconciler) fetch(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error {
 	id := image.GetMeta().GetId()
 	if err := rc.storage.Fetch(ctx, image, from, rc.reportFetch(ctx, id)); err != nil {
 		return fmt.Errorf("fetch image: %w", err)
@@ -191,7 +192,7 @@ func (rc *Reconciler) fetch(ctx context.Context, image *argonv1.Image, from []*a
 	return rc.setReady(ctx, id, true)
 }
 
-func (rc *Reconciler) fetchToRun(ctx context.Context, image *argonv1.Image, from []*argonv1.Server) error {
+func (rc *Reconciler) fetchToRun(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error {
 	if err := rc.storage.Fetch(ctx, image, from, func(int64, int64) {}); err != nil {
 		return fmt.Errorf("fetch image: %w", err)
 	}
@@ -211,7 +212,7 @@ func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, c
 			return
 		}
 		last = rc.Now()
-		_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
+		_, err := rc.Store.Images.Update(ctx, id, func(i *catalogv1.Image) error {
 			c := copyOn(i, rc.ServerID)
 			if c == nil || c.GetReady() {
 				return reconcile.ErrStale
@@ -226,7 +227,7 @@ func (rc *Reconciler) reportFetch(ctx context.Context, id string) func(copied, c
 }
 
 func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error {
-	_, err := rc.Store.Images.Update(ctx, id, func(i *argonv1.Image) error {
+	_, err := rc.Store.Images.Update(ctx, id, func(i *catalogv1.Image) error {
 		c := copyOn(i, rc.ServerID)
 		if c == nil || c.GetReady() == ready {
 			return reconcile.ErrStale
@@ -276,7 +277,7 @@ func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 
 // Request records that this server needs a copy of an image. A later pass fetches it.
 func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
-	_, err := rc.Store.Images.Update(ctx, imageID, func(i *argonv1.Image) error {
+	_, err := rc.Store.Images.Update(ctx, imageID, func(i *catalogv1.Image) error {
 		if copyOn(i, rc.ServerID) != nil {
 			return reconcile.ErrStale
 		}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -15,7 +16,7 @@ import (
 // Fetch progress is recorded at most once per interval.
 func TestFetchIsReported(t *testing.T) {
 	w := agenttest.NewCatalog(t)
-	if err := w.Store.Images.Create(t.Context(), &argonv1.Image{
+	if err := w.Store.Images.Create(t.Context(), &catalogv1.Image{
 		Meta: &argonv1.Meta{Id: "i", Name: "i"}, SizeBytes: gib, Copies: []*argonv1.ImageCopy{{ServerId: "b"}, {ServerId: "a"}},
 	}); err != nil {
 		t.Fatal(err)
@@ -54,13 +55,13 @@ func TestFetchIsReported(t *testing.T) {
 }
 
 func TestNextForImage(t *testing.T) {
-	image := func(copies ...*argonv1.ImageCopy) *argonv1.Image { return &argonv1.Image{Copies: copies} }
+	image := func(copies ...*argonv1.ImageCopy) *catalogv1.Image { return &catalogv1.Image{Copies: copies} }
 	asked, ready := &argonv1.ImageCopy{ServerId: "a"}, &argonv1.ImageCopy{ServerId: "a", Ready: true}
 	ready2 := &argonv1.ImageCopy{ServerId: "b", Ready: true}
 	none, read, run := imageUse{}, imageUse{read: true}, imageUse{run: true}
 	tests := []struct {
 		name         string
-		image        *argonv1.Image
+		image        *catalogv1.Image
 		here, source bool
 		use          imageUse
 		want         imageStep
@@ -103,7 +104,7 @@ func TestImageOutlivesLostRecord(t *testing.T) {
 	expect("without a recovery", deleteImage)
 	st.Cluster = &argonv1.Cluster{Recovered: timestamppb.New(time.Now().Add(time.Hour))}
 	expect("after a recovery", noImageStep)
-	st.Images.Put(id, &argonv1.Image{Meta: &argonv1.Meta{Id: id}})
+	st.Images.Put(id, &catalogv1.Image{Meta: &argonv1.Meta{Id: id}})
 	rc.observeRecord(st, id)
 	st.Images.Delete(id)
 	expect("after the record was deleted", deleteImage)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 )
@@ -20,7 +21,7 @@ type Storage interface {
 	// Fetch copies an image from one of the given servers. It stores either a complete copy with
 	// the correct checksum or nothing. It calls progress frequently, first with the bytes copied
 	// and then with the bytes verified.
-	Fetch(ctx context.Context, image *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
+	Fetch(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
 	// Remove deletes an image. It returns nil if the image does not exist.
 	Remove(ctx context.Context, imageID string) error
 	// RemoveTree deletes the unpacked files of a container image, if there are any.
@@ -86,4 +87,4 @@ func (p *Pass) Has(imageID string) bool {
 }
 
 // Fetchable reports whether another live server has a complete copy of an image.
-func (p *Pass) Fetchable(image *argonv1.Image) bool { return len(p.imageSources(image)) > 0 }
+func (p *Pass) Fetchable(image *catalogv1.Image) bool { return len(p.imageSources(image)) > 0 }

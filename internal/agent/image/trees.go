@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	imagefile "github.com/argon-cluster/argon/internal/image"
 )
 
@@ -17,7 +17,7 @@ const treeRetention = 2 * time.Hour
 type idleTrees map[string]time.Time
 
 // expired records whether an image is in use, and reports whether its tree is due for removal.
-func (t idleTrees) expired(i *argonv1.Image, inUse bool, now time.Time) bool {
+func (t idleTrees) expired(i *catalogv1.Image, inUse bool, now time.Time) bool {
 	id := i.GetMeta().GetId()
 	if inUse || i.GetSourceFormat() != string(imagefile.App) {
 		delete(t, id)

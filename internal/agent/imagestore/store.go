@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
@@ -46,7 +47,7 @@ func (c Store) RemoveTree(_ context.Context, imageID string) error {
 
 // Fetch implements agent/image.Storage. It tries the servers in order until one delivers a complete
 // copy.
-func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
+func (c Store) Fetch(ctx context.Context, i *catalogv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error {
 	err := errors.New("no live server has a copy of the image")
 	for _, s := range from {
 		if err = c.fetchFrom(ctx, i, s, progress); err == nil || ctx.Err() != nil {
@@ -57,7 +58,7 @@ func (c Store) Fetch(ctx context.Context, i *argonv1.Image, from []*argonv1.Serv
 	return fmt.Errorf("copy image %s: %w", i.GetMeta().GetName(), err)
 }
 
-func (c Store) fetchFrom(ctx context.Context, i *argonv1.Image, s *argonv1.Server, progress func(copied, checked int64)) error {
+func (c Store) fetchFrom(ctx context.Context, i *catalogv1.Image, s *argonv1.Server, progress func(copied, checked int64)) error {
 	images, err := c.Peers.Peer(s.GetMeta().GetId())
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package machine
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -43,7 +44,7 @@ func (s checkpointStep) String() string {
 
 // nextForCheckpoint returns the next step for a checkpoint. The begun parameter is true if the
 // current daemon process is taking the checkpoint.
-func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID string, seen machineSeen, begun, allowed bool) checkpointStep {
+func nextForCheckpoint(c *catalogv1.Checkpoint, m *catalogv1.Machine, serverID string, seen machineSeen, begun, allowed bool) checkpointStep {
 	switch {
 	case begun && record.BeingTaken(c):
 		return take
@@ -60,7 +61,7 @@ func nextForCheckpoint(c *argonv1.Checkpoint, m *argonv1.Machine, serverID strin
 
 // canBeSaved reports whether the machine's guest is running on this server and its desired state
 // matches the checkpoint's purpose.
-func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) bool {
+func canBeSaved(c *catalogv1.Checkpoint, m *catalogv1.Machine, seen machineSeen) bool {
 	if m.GetRun().GetDesired() != record.DesiredFor(c) || m.GetRun().GetResume() != nil ||
 		m.GetAssignment().GetMigration() != nil || len(seen.guests) != 1 || !seen.disks.ready {
 		return false
@@ -71,7 +72,7 @@ func canBeSaved(c *argonv1.Checkpoint, m *argonv1.Machine, seen machineSeen) boo
 
 // nextForResume returns the next step for a machine that has no guest and should resume from a
 // checkpoint.
-func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
+func nextForResume(m *catalogv1.Machine, disks disksSeen) machineStep {
 	switch {
 	case !m.GetRun().GetResume().GetVerified():
 		return check
@@ -87,13 +88,13 @@ func nextForResume(m *argonv1.Machine, disks disksSeen) machineStep {
 // The result is true if the guest was saved for a suspend, or if its restore was interrupted. The
 // result is false if the guest was fully restored from the requested checkpoint, even if the cached
 // catalog view still shows the resume request.
-func supersededByCheckpoint(m *argonv1.Machine, g guestSeen) bool {
+func supersededByCheckpoint(m *catalogv1.Machine, g guestSeen) bool {
 	return m.GetRun().GetResume() != nil && g.phase != guestPhase{restored, m.GetRun().GetResume().GetCheckpointId()}
 }
 
 // leftPaused reports whether a guest is paused and no job is about to resume it. This happens when
 // the job that paused the guest fails, or when the daemon exits during that job.
-func leftPaused(m *argonv1.Machine, g guestSeen) bool {
+func leftPaused(m *catalogv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() == nil &&
 		(g.status.Reason == hypervisor.ByRequest || g.status.State == hypervisor.Migrated || neverRan(g))
 }
@@ -102,7 +103,7 @@ func leftPaused(m *argonv1.Machine, g guestSeen) bool {
 // suspend. This daemon process or an earlier one may have started the save. The guest must stay
 // paused until the catalog shows that the suspend failed. Until then, a transaction that marks the
 // suspend as successful could still be in flight.
-func beingSuspended(st *catalog.State, m *argonv1.Machine) bool {
+func beingSuspended(st *catalog.State, m *catalogv1.Machine) bool {
 	if !record.ToSuspend(m) {
 		return false
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/agent/volume"
@@ -44,7 +45,7 @@ func (p *Pass) planCheckpoints() {
 	}
 }
 
-func (p *Pass) planCheckpoint(c *argonv1.Checkpoint) {
+func (p *Pass) planCheckpoint(c *catalogv1.Checkpoint) {
 	rc := p.rc
 	m, key := p.plan.State.Machines.Get(c.GetMachineId()), "checkpoint/"+c.GetMeta().GetId()
 	var seen machineSeen
@@ -80,8 +81,8 @@ func (p *Pass) planCheckpoint(c *argonv1.Checkpoint) {
 
 // ownCheckpoints returns the checkpoints that this server is taking and those that belong to its
 // machines.
-func (p *Pass) ownCheckpoints() map[*argonv1.Checkpoint]bool {
-	own := map[*argonv1.Checkpoint]bool{}
+func (p *Pass) ownCheckpoints() map[*catalogv1.Checkpoint]bool {
+	own := map[*catalogv1.Checkpoint]bool{}
 	for c := range p.plan.State.CheckpointsOn(p.rc.ServerID) {
 		own[c] = true
 	}
@@ -103,7 +104,7 @@ type checkpointResult struct {
 }
 
 // takeCheckpoint takes a checkpoint from start to finish, or marks it as failed.
-func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) error {
+func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest) error {
 	if g == nil {
 		return reconcile.ErrStale
 	}
@@ -153,8 +154,8 @@ func (cp *checkpoints) resumeGuest(ctx context.Context, g *guest, after guestPau
 const checkpointStepTimeout = 10 * time.Second
 
 // beginCheckpoint records that this server is taking the checkpoint.
-func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (*argonv1.Checkpoint, error) {
-	now, err := cp.Store.Checkpoints.Update(ctx, c.GetMeta().GetId(), func(c *argonv1.Checkpoint) error {
+func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine) (*catalogv1.Checkpoint, error) {
+	now, err := cp.Store.Checkpoints.Update(ctx, c.GetMeta().GetId(), func(c *catalogv1.Checkpoint) error {
 		if c.GetState() != cpRequested {
 			return reconcile.ErrStale
 		}
@@ -175,7 +176,7 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *argonv1.Checkpoin
 // save writes the guest's memory to the store, with disk snapshots from the same point in time. For
 // a suspend, the guest remains paused afterwards.
 func (cp *checkpoints) save(
-	ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest,
+	ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest,
 ) (t checkpointResult, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -268,7 +269,7 @@ const memoryTimeout = time.Minute
 
 // connectMemory attaches a checkpoint's memory volume on this server. It first waits until all
 // replicas are created, because a replica that is created after the attach would need a resync.
-func (cp *checkpoints) connectMemory(ctx context.Context, c *argonv1.Checkpoint) (*volume.Connection, error) {
+func (cp *checkpoints) connectMemory(ctx context.Context, c *catalogv1.Checkpoint) (*volume.Connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
 	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
@@ -319,7 +320,7 @@ func (cp *checkpoints) await(ctx context.Context, cond func(*catalog.State) (boo
 // snapshotDisks requests a snapshot of every disk. It pauses the guest so that all snapshots are
 // from the same point in time. It returns the epochs of the volume attachments in which the
 // snapshots are taken.
-func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest) (map[string]uint64, error) {
+func (cp *checkpoints) snapshotDisks(ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest) (map[string]uint64, error) {
 	epochs, err := cp.requestSnapshots(ctx, c, m)
 	if err != nil {
 		return nil, err
@@ -335,7 +336,7 @@ func (cp *checkpoints) snapshotDisks(ctx context.Context, c *argonv1.Checkpoint,
 
 // requestSnapshots atomically adds a pending snapshot to each of the machine's volumes and records
 // the snapshot IDs in the checkpoint.
-func (cp *checkpoints) requestSnapshots(ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine) (map[string]uint64, error) {
+func (cp *checkpoints) requestSnapshots(ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine) (map[string]uint64, error) {
 	for {
 		txn, epochs := cp.Store.Txn(), map[string]uint64{}
 		next, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())
@@ -374,7 +375,7 @@ func (cp *checkpoints) requestSnapshots(ctx context.Context, c *argonv1.Checkpoi
 	}
 }
 
-func addSnapshot(v *argonv1.Volume, c *argonv1.Checkpoint, size int, now time.Time) uint32 {
+func addSnapshot(v *catalogv1.Volume, c *catalogv1.Checkpoint, size int, now time.Time) uint32 {
 	v.NextSnapshotId = max(v.GetNextSnapshotId(), 1)
 	s := &argonv1.Snapshot{
 		Id: v.GetNextSnapshotId(), Name: "checkpoint-" + strings.ToLower(c.GetMeta().GetId()),
@@ -389,7 +390,7 @@ func addSnapshot(v *argonv1.Volume, c *argonv1.Checkpoint, size int, now time.Ti
 
 // awaitSnapshots waits until the snapshots are complete and flushed. It fails if a volume is
 // reattached, because the new attachment's snapshot would be from a different point in time.
-func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint, epochs map[string]uint64) error {
+func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *catalogv1.Checkpoint, epochs map[string]uint64) error {
 	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
 		for id, epoch := range epochs {
 			v := st.Volumes.Get(id)
@@ -414,13 +415,13 @@ func (cp *checkpoints) awaitSnapshots(ctx context.Context, c *argonv1.Checkpoint
 // commitCheckpoint marks the checkpoint as ready. From then on a suspended machine resumes from the
 // checkpoint, and its guest must not run again.
 func (cp *checkpoints) commitCheckpoint(
-	ctx context.Context, c *argonv1.Checkpoint, m *argonv1.Machine, g *guest, t checkpointResult,
+	ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest, t checkpointResult,
 ) error {
 	// Ignore cancellation: the job is canceled as soon as the commit appears in the cached catalog
 	// view, which may be before the commit's response arrives.
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
-	err := cp.change(bounded, c, func(c *argonv1.Checkpoint, now *argonv1.Machine) error {
+	err := cp.change(bounded, c, func(c *catalogv1.Checkpoint, now *catalogv1.Machine) error {
 		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) ||
 			now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
 			return reconcile.ErrStale
@@ -452,11 +453,11 @@ func (cp *checkpoints) commitCheckpoint(
 
 // failCheckpoint marks a checkpoint as failed. If it was for a suspend, the machine's desired state
 // reverts to running.
-func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint, why error) error {
+func (cp *checkpoints) failCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, why error) error {
 	ctx, cancel := context.WithTimeout(ctx, checkpointStepTimeout)
 	defer cancel()
-	var affected *argonv1.Machine
-	err := cp.change(ctx, c, func(c *argonv1.Checkpoint, m *argonv1.Machine) error {
+	var affected *catalogv1.Machine
+	err := cp.change(ctx, c, func(c *catalogv1.Checkpoint, m *catalogv1.Machine) error {
 		if c.GetState() != cpTaking {
 			return reconcile.ErrStale
 		}
@@ -477,7 +478,7 @@ func (cp *checkpoints) failCheckpoint(ctx context.Context, c *argonv1.Checkpoint
 // change updates a checkpoint and its machine in one transaction. The callback's m is nil if the
 // machine no longer exists.
 func (cp *checkpoints) change(
-	ctx context.Context, c *argonv1.Checkpoint, change func(c *argonv1.Checkpoint, m *argonv1.Machine) error,
+	ctx context.Context, c *catalogv1.Checkpoint, change func(c *catalogv1.Checkpoint, m *catalogv1.Machine) error,
 ) error {
 	for {
 		now, err := cp.Store.Checkpoints.Get(ctx, c.GetMeta().GetId())

@@ -8,6 +8,7 @@ import (
 	"testing/iotest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -23,13 +24,13 @@ const manual = argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL
 
 func TestNextForCheckpoint(t *testing.T) {
 	running := machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{ready: true, held: true}}
-	wantedNow := &argonv1.Checkpoint{State: cpRequested, Purpose: manual}
-	begun := &argonv1.Checkpoint{State: cpTaking, Purpose: manual, ServerId: "a", Epoch: 3}
-	toSuspend := &argonv1.Checkpoint{State: cpRequested, Purpose: forSuspend}
+	wantedNow := &catalogv1.Checkpoint{State: cpRequested, Purpose: manual}
+	begun := &catalogv1.Checkpoint{State: cpTaking, Purpose: manual, ServerId: "a", Epoch: 3}
+	toSuspend := &catalogv1.Checkpoint{State: cpRequested, Purpose: forSuspend}
 	for _, tt := range []struct {
 		name   string
-		c      *argonv1.Checkpoint
-		m      *argonv1.Machine
+		c      *catalogv1.Checkpoint
+		m      *catalogv1.Machine
 		seen   machineSeen
 		begun  bool
 		barred bool
@@ -37,15 +38,15 @@ func TestNextForCheckpoint(t *testing.T) {
 	}{
 		{name: "wanted", c: wantedNow, m: placed(wantRunning), seen: running, want: take},
 		{name: "requested, no lease", c: wantedNow, m: placed(wantRunning), seen: running, barred: true, want: noCheckpointStep},
-		{name: "machine on another server", c: wantedNow, m: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: running, want: noCheckpointStep},
+		{name: "machine on another server", c: wantedNow, m: &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "b", Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wantRunning}}, seen: running, want: noCheckpointStep},
 		{name: "no guest", c: wantedNow, m: placed(wantRunning), seen: machineSeen{}, want: noCheckpointStep},
 		{name: "stops", c: wantedNow, m: placed(wantStopped), seen: running, want: noCheckpointStep},
-		{name: "leaves", c: wantedNow, m: placedWith(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: noCheckpointStep},
+		{name: "leaves", c: wantedNow, m: placedWith(wantRunning, func(m *catalogv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: running, want: noCheckpointStep},
 		{name: "resuming from a checkpoint", c: wantedNow, m: placedWith(wantRunning, resumes("x")), seen: running, want: noCheckpointStep},
 		{name: "in progress", c: begun, m: placed(wantRunning), seen: running, begun: true, want: take},
 		{name: "started by an earlier run", c: begun, m: placed(wantRunning), seen: running, want: abandon},
-		{name: "started on another server", c: &argonv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: noCheckpointStep},
-		{name: "already completed", c: &argonv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: noCheckpointStep},
+		{name: "started on another server", c: &catalogv1.Checkpoint{State: cpTaking, ServerId: "b"}, m: placed(wantRunning), seen: running, want: noCheckpointStep},
+		{name: "already completed", c: &catalogv1.Checkpoint{State: cpReady, ServerId: "a"}, m: placed(wantRunning), seen: running, begun: true, want: noCheckpointStep},
 		{name: "suspend", c: toSuspend, m: placed(wantSuspended), seen: running, want: take},
 		{name: "suspend canceled", c: toSuspend, m: placed(wantRunning), seen: running, want: noCheckpointStep},
 	} {
@@ -70,7 +71,7 @@ func TestGuestAdoptedDuringSuspend(t *testing.T) {
 		m := placed(wanted)
 		st := catalog.NewState()
 		st.Machines.Put("m", m)
-		st.Checkpoints.Put("c", &argonv1.Checkpoint{Meta: &argonv1.Meta{Id: "c"}, MachineId: "m", Purpose: forSuspend, State: state, ServerId: "a", Epoch: 3})
+		st.Checkpoints.Put("c", &catalogv1.Checkpoint{Meta: &argonv1.Meta{Id: "c"}, MachineId: "m", Purpose: forSuspend, State: state, ServerId: "a", Epoch: 3})
 		plan := a.jobs.NewPlan()
 		p := a.BeginPass(plan)
 		defer p.End()

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -15,7 +16,7 @@ import (
 )
 
 // containerOf returns the container spec of an app instance, or nil for a virtual machine.
-func containerOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Container {
+func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
 	if !record.IsContainer(m) {
 		return nil
@@ -43,13 +44,13 @@ type exitCoder interface{ Code() int }
 
 // recordTaskResult records the result of a job's task and sets its desired state to stopped, so
 // that it is not restarted.
-func (rc *Reconciler) recordTaskResult(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (rc *Reconciler) recordTaskResult(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	end := &argonv1.TaskResult{Code: -1, Description: g.handle.ExitReason(), Time: timestamppb.New(rc.Now())}
 	if e, ok := g.handle.(exitCoder); ok {
 		end.Code = int32(e.Code())
 	}
 	epoch := m.GetAssignment().GetEpoch()
-	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}

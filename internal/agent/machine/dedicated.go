@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/hostdev"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -19,7 +20,7 @@ type Devices interface {
 
 // dedicate adds a machine's pinned CPUs, huge pages and host devices to its guest's spec, and takes
 // the devices from the host.
-func (l *launcher) dedicate(ctx context.Context, spec *hypervisor.Spec, m *argonv1.Machine) error {
+func (l *launcher) dedicate(ctx context.Context, spec *hypervisor.Spec, m *catalogv1.Machine) error {
 	if !hardware.HasDedicated(m.GetSpec()) {
 		return nil
 	}

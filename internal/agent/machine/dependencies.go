@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -14,7 +15,7 @@ type Ports interface {
 	// Open returns the local ports that forward to a guest's published ports, and starts routing
 	// connections to them. It returns the same ports for the same guest, even after a daemon
 	// restart.
-	Open(ctx context.Context, m *argonv1.Machine, guestID string) ([]hypervisor.Port, error)
+	Open(ctx context.Context, m *catalogv1.Machine, guestID string) ([]hypervisor.Port, error)
 	// Close stops forwarding the guest's ports.
 	Close(guestID string)
 }
@@ -23,10 +24,10 @@ type Ports interface {
 type Networks interface {
 	// Plug creates the host side of an interface that is attached to a network. The caller closes
 	// the device once the guest has it.
-	Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error)
+	Plug(m *catalogv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error)
 	// Release withdraws a machine's floating IPs from this server before the machine migrates. If
 	// the migration fails, this server serves those addresses again.
-	Release(m *argonv1.Machine) error
+	Release(m *catalogv1.Machine) error
 }
 
 // Dirs manages guest directories.
@@ -46,7 +47,7 @@ type Dirs interface {
 // Seeds builds cloud-init seed images.
 type Seeds interface {
 	// Write creates the machine's seed image in the guest's directory and returns its path.
-	Write(ctx context.Context, dir string, m *argonv1.Machine) (path string, err error)
+	Write(ctx context.Context, dir string, m *catalogv1.Machine) (path string, err error)
 }
 
 // Transport carries live migration streams to other servers.

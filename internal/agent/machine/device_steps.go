@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -47,7 +48,7 @@ var errChanging = errors.New("a disk or NIC change is in progress: try again in 
 
 // changeGuest reconciles a guest's devices with the desired state. Changes that fail are reported
 // in the machine's status and retried.
-func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (hp *hotplug) changeGuest(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	select {
 	case g.changing <- struct{}{}:
 		defer func() { <-g.changing }()
@@ -80,7 +81,7 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *argonv1.Machine, g *guest
 
 // changeDevices applies the pending device changes. Its boolean result reports whether the guest
 // released every device that it was asked to release.
-func (hp *hotplug) changeDevices(ctx context.Context, m *argonv1.Machine, g *guest) (removed bool, err error) {
+func (hp *hotplug) changeDevices(ctx context.Context, m *catalogv1.Machine, g *guest) (removed bool, err error) {
 	m, err = hp.matchDevices(ctx, m, g)
 	if err != nil {
 		return false, err
@@ -123,7 +124,7 @@ func (g *guest) resizer(h *argonv1.Hardware) hypervisor.Resizer {
 }
 
 // resize changes a guest's vCPUs and memory to the desired size and records the resulting size.
-func (hp *hotplug) resize(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (hp *hotplug) resize(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	r := g.resizer(record.EffectiveHardware(m))
 	if r == nil {
 		if record.PendingChange(m).Resize {
@@ -141,7 +142,7 @@ func (hp *hotplug) resize(ctx context.Context, m *argonv1.Machine, g *guest) err
 	if err != nil {
 		return err
 	}
-	_, err = hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+	_, err = hp.recordDevices(ctx, m, func(now *catalogv1.Machine) error {
 		h := now.GetAssignment().GetActiveHardware()
 		if has == sizeOf(h) {
 			return catalog.ErrUnchanged
@@ -182,14 +183,14 @@ func (hp *hotplug) volumeName(id string) string {
 
 // matchDevices updates the machine's record by removing the devices that are not present in the
 // guest.
-func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *guest) (*argonv1.Machine, error) {
+func (hp *hotplug) matchDevices(ctx context.Context, m *catalogv1.Machine, g *guest) (*catalogv1.Machine, error) {
 	bounded, cancel := withHypervisorTimeout(ctx, hp.Tick)
 	defer cancel()
 	has, err := g.devices(bounded)
 	if err != nil {
 		return nil, err
 	}
-	return hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+	return hp.recordDevices(ctx, m, func(now *catalogv1.Machine) error {
 		h := record.EffectiveHardware(now)
 		gone := func(slots []int) func(*argonv1.Device) bool {
 			return func(d *argonv1.Device) bool { return !slices.Contains(slots, int(d.GetSlot())) }
@@ -210,10 +211,10 @@ func (hp *hotplug) matchDevices(ctx context.Context, m *argonv1.Machine, g *gues
 }
 
 // recordDevices updates the devices in a machine's record.
-func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change func(*argonv1.Machine) error) (*argonv1.Machine, error) {
+func (hp *hotplug) recordDevices(ctx context.Context, m *catalogv1.Machine, change func(*catalogv1.Machine) error) (*catalogv1.Machine, error) {
 	ctx, cancel := reconcile.WriteContext(ctx, hp.Store)
 	defer cancel()
-	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() ||
 			now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
 			return reconcile.ErrStale
@@ -230,7 +231,7 @@ func (hp *hotplug) recordDevices(ctx context.Context, m *argonv1.Machine, change
 }
 
 // plugDisk hot-plugs a disk if its volume is ready on this server.
-func (hp *hotplug) plugDisk(ctx context.Context, m *argonv1.Machine, g *guest, id string) error {
+func (hp *hotplug) plugDisk(ctx context.Context, m *catalogv1.Machine, g *guest, id string) error {
 	if _, serves, _ := hp.volumes.Disk(id, m.GetMeta().GetId()); !serves {
 		return nil
 	}
@@ -246,7 +247,7 @@ func (hp *hotplug) plugDisk(ctx context.Context, m *argonv1.Machine, g *guest, i
 	})
 }
 
-func (hp *hotplug) plugNIC(ctx context.Context, m *argonv1.Machine, g *guest, mac string) error {
+func (hp *hotplug) plugNIC(ctx context.Context, m *catalogv1.Machine, g *guest, mac string) error {
 	return hp.plugDevice(ctx, m, g, mac, hypervisor.MaxNetworks, nicList, func(ctx context.Context, d *argonv1.Device) error {
 		n, err := hp.launcher.connect(m, d, g.networkKind())
 		if err != nil {
@@ -266,11 +267,11 @@ func nicList(h *argonv1.Hardware) *[]*argonv1.Device { return &h.Networks }
 
 // plugDevice records a device in the first free slot and then hot-plugs it.
 func (hp *hotplug) plugDevice(
-	ctx context.Context, m *argonv1.Machine, g *guest, id string, maxSlots int,
+	ctx context.Context, m *catalogv1.Machine, g *guest, id string, maxSlots int,
 	list func(*argonv1.Hardware) *[]*argonv1.Device, add func(context.Context, *argonv1.Device) error,
 ) error {
 	var d *argonv1.Device
-	_, err := hp.recordDevices(ctx, m, func(now *argonv1.Machine) error {
+	_, err := hp.recordDevices(ctx, m, func(now *catalogv1.Machine) error {
 		c := record.PendingChange(now)
 		h := record.EffectiveHardware(now)
 		devices := list(h)
@@ -310,7 +311,7 @@ func freeSlot(devices []*argonv1.Device, maxSlots int) int {
 
 // lockDevices verifies that the guest has exactly the recorded devices and prevents device changes
 // until unlock is called.
-func (hp *hotplug) lockDevices(ctx context.Context, m *argonv1.Machine, g *guest) (unlock func(), err error) {
+func (hp *hotplug) lockDevices(ctx context.Context, m *catalogv1.Machine, g *guest) (unlock func(), err error) {
 	select {
 	case g.changing <- struct{}{}:
 	default:

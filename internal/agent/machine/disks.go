@@ -6,13 +6,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // observeDisks summarizes the state of the volume attachments that a machine's guest needs or uses.
-func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
+func (p *Pass) observeDisks(m *catalogv1.Machine) disksSeen {
 	seen := disksSeen{ready: true}
 	for _, id := range p.disksOf(m) {
 		disk := p.volumes.DiskState(id, m.GetMeta().GetId())
@@ -27,7 +27,7 @@ func (p *Pass) observeDisks(m *argonv1.Machine) disksSeen {
 // disksOf returns the volumes that a machine's guest currently uses. If the guest has not started
 // yet, it returns the volumes that the guest will start with. It excludes volumes that are waiting
 // to be hot-plugged.
-func (p *Pass) disksOf(m *argonv1.Machine) []string {
+func (p *Pass) disksOf(m *catalogv1.Machine) []string {
 	c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
 	switch local := p.rc.table.machines[m.GetMeta().GetId()]; {
 	case local != nil && len(local.guests) > 0 || reconcile.MigratesTo(m, p.rc.ServerID):
@@ -41,7 +41,7 @@ func (p *Pass) disksOf(m *argonv1.Machine) []string {
 }
 
 // hasPluggableDisk reports whether any volume is ready to be hot-plugged into the machine's guest.
-func (p *Pass) hasPluggableDisk(m *argonv1.Machine) bool {
+func (p *Pass) hasPluggableDisk(m *catalogv1.Machine) bool {
 	return slices.ContainsFunc(record.PendingChange(m).Attach, func(id string) bool {
 		return p.volumes.Serves(id, m.GetMeta().GetId())
 	})

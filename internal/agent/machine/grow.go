@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -16,7 +17,7 @@ import (
 
 // growDisks notifies a guest of the sizes of its disks, and records each result for the machine's
 // status. A failure on one disk does not keep the others from growing.
-func (hp *hotplug) growDisks(ctx context.Context, m *argonv1.Machine, g *guest, sizes []uint64) error {
+func (hp *hotplug) growDisks(ctx context.Context, m *catalogv1.Machine, g *guest, sizes []uint64) error {
 	select {
 	case g.changing <- struct{}{}:
 		defer func() { <-g.changing }()
@@ -75,7 +76,7 @@ func needsGrowth(previous []*argonv1.DiskSize, want *argonv1.DiskSize) bool {
 // initialDiskSizes returns the disk sizes with which a guest starts. These sizes go into the
 // machine's status from the start, so that the first call to growDisks does not cause a second
 // status write.
-func (l *launcher) initialDiskSizes(m *argonv1.Machine) (sizes []*argonv1.DiskSize) {
+func (l *launcher) initialDiskSizes(m *catalogv1.Machine) (sizes []*argonv1.DiskSize) {
 	st := l.View.State()
 	for _, d := range record.EffectiveHardware(m).GetDisks() {
 		sizes = append(sizes, &argonv1.DiskSize{VolumeId: d.GetId(), SizeBytes: st.Volumes.Get(d.GetId()).GetSizeBytes()})

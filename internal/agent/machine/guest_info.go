@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -66,7 +67,7 @@ func (mon *monitor) readMemoryInUse(ctx context.Context, g *guest) {
 }
 
 // MemoryInUse returns the last result of hypervisor.MemoryReporter for the guest of a machine, or 0.
-func (rc *Reconciler) MemoryInUse(m *argonv1.Machine) uint64 {
+func (rc *Reconciler) MemoryInUse(m *catalogv1.Machine) uint64 {
 	rc.table.mu.Lock()
 	defer rc.table.mu.Unlock()
 	if local := rc.table.machines[m.GetMeta().GetId()]; local != nil {
@@ -81,7 +82,7 @@ func (rc *Reconciler) MemoryInUse(m *argonv1.Machine) uint64 {
 // names the machine, and the "since" field is the start of the pause. Both fields are set only if
 // the pause should be reported as an event.
 type guestPause struct {
-	machine *argonv1.Machine
+	machine *catalogv1.Machine
 	since   time.Time
 	// forDisk is set if the guest was paused for disk I/O and may pause again immediately.
 	forDisk bool

@@ -3,14 +3,14 @@ package machine
 import (
 	"context"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 type fakePorts struct{}
 
-func (fakePorts) Open(_ context.Context, m *argonv1.Machine, _ string) ([]hypervisor.Port, error) {
+func (fakePorts) Open(_ context.Context, m *catalogv1.Machine, _ string) ([]hypervisor.Port, error) {
 	var ports []hypervisor.Port
 	for _, p := range m.GetSpec().GetPorts() {
 		ports = append(ports, hypervisor.Port{HostAddress: "127.0.0.1", HostPort: 1, GuestPort: int(p.GetGuestPort())})

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -15,7 +15,7 @@ import (
 )
 
 // healthOf returns the health check of an app instance, or nil if it has none.
-func healthOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Health {
+func healthOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Health {
 	c := m.GetSpec().GetContainer()
 	h := appplan.HealthCheck(st, c, m.GetInstanceOf().GetRun() > 0)
 	if h == nil {
@@ -33,7 +33,7 @@ func healthOf(st *catalog.State, m *argonv1.Machine) *hypervisor.Health {
 
 // planNextImage unpacks the image that an instance is about to be updated to, once the image
 // reconciler has fetched it.
-func (p *Pass) planNextImage(m *argonv1.Machine, local *machine) {
+func (p *Pass) planNextImage(m *catalogv1.Machine, local *machine) {
 	rc, image := p.rc, m.GetInstanceOf().GetNextImageId()
 	if local.prepared.GetImageId() != image {
 		local.prepared = nil
@@ -56,7 +56,7 @@ func (rc *Reconciler) prepareImage(ctx context.Context, local *machine, imageID 
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	result := &argonv1.PreparedImage{ImageId: imageID}
+	result := &catalogv1.PreparedImage{ImageId: imageID}
 	if err != nil && !errors.Is(err, hypervisor.ErrUnsupported) {
 		result.Error = fieldlimit.Truncate(err.Error())
 	}

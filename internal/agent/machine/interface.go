@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -12,7 +13,7 @@ import (
 // This file sets up the network interfaces of guests.
 
 // plug connects the machine's NICs and adds them to the guest spec.
-func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Hardware, kind hypervisor.NetworkKind) error {
+func (l *launcher) plug(spec *hypervisor.Spec, m *catalogv1.Machine, h *argonv1.Hardware, kind hypervisor.NetworkKind) error {
 	for _, d := range h.GetNetworks() {
 		n, err := l.connect(m, d, kind)
 		if err != nil {
@@ -25,7 +26,7 @@ func (l *launcher) plug(spec *hypervisor.Spec, m *argonv1.Machine, h *argonv1.Ha
 
 // connect sets up one NIC. A NIC that belongs to no network uses the hypervisor's user-mode
 // networking.
-func (l *launcher) connect(m *argonv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (l *launcher) connect(m *catalogv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
 	n := hypervisor.Network{MAC: d.GetId()}
 	i := slices.IndexFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
 		return i.GetMac() == d.GetId() && i.GetNetworkId() != ""

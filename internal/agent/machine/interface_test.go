@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -14,12 +15,12 @@ import (
 
 type fakeNetworks func(networkID string) (*os.File, error)
 
-func (f fakeNetworks) Plug(_ *argonv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (f fakeNetworks) Plug(_ *catalogv1.Machine, i *argonv1.NetworkInterface, _ hypervisor.NetworkKind) (hypervisor.Network, error) {
 	device, err := f(i.GetNetworkId())
 	return hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), Queues: []*os.File{device}}, err
 }
 
-func (f fakeNetworks) Release(*argonv1.Machine) error { return nil }
+func (f fakeNetworks) Release(*catalogv1.Machine) error { return nil }
 
 // A NIC in a network gets a host device and keeps its slot on the guest's bus. If a NIC cannot be
 // connected, the devices opened before it are released.
@@ -33,7 +34,7 @@ func TestPlug(t *testing.T) {
 		opened = append(opened, f)
 		return f, err
 	})})
-	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b", NetworkId: "shop"}, {Mac: "c", NetworkId: "none"}}}}
+	m := &catalogv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b", NetworkId: "shop"}, {Mac: "c", NetworkId: "none"}}}}
 	h := &argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Slot: 4}}}
 	var spec hypervisor.Spec
 	err := a.launcher.plug(&spec, m, h, hypervisor.Tap)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -206,7 +207,7 @@ func (s machineStep) String() string {
 
 // nextForMachine returns a machine's next step and the epoch of the guest that it applies to. m is
 // nil if the machine is not in the catalog.
-func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool, now time.Time) (machineStep, uint64) {
+func nextForMachine(m *catalogv1.Machine, serverID string, seen machineSeen, allowed bool, now time.Time) (machineStep, uint64) {
 	for _, g := range seen.guests {
 		if step := nextForGuest(m, serverID, g, seen.disks, allowed, now); step != noMachineStep {
 			return step, g.epoch
@@ -230,7 +231,7 @@ func nextForMachine(m *argonv1.Machine, serverID string, seen machineSeen, allow
 
 // nextForGuest returns the next step for one guest. The order of the cases matters: a guest that
 // must not run here is killed before anything else is considered.
-func nextForGuest(m *argonv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
+func nextForGuest(m *catalogv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
 	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
 	awaited := isMigrationTarget(m, serverID, g) && disks.endReason == ""
 	switch {
@@ -289,7 +290,7 @@ func hasEnded(g guestSeen) bool {
 }
 
 // nextForVCPUs returns the step that pauses or resumes a guest that should stay on this server.
-func nextForVCPUs(m *argonv1.Machine, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
+func nextForVCPUs(m *catalogv1.Machine, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
 	switch waited := now.Sub(g.resumedAt); {
 	case neverRan(g) && m.GetSpec().GetCpuset() != "":
 		return kill // The interrupted start may not have pinned the guest.
@@ -306,7 +307,7 @@ func nextForVCPUs(m *argonv1.Machine, g guestSeen, disks disksSeen, allowed bool
 
 // staysPaused reports whether a guest that is found paused was paused by a user, and not by a
 // migration. A migrated guest must be resumed once, because QEMU activates its disks only then.
-func staysPaused(m *argonv1.Machine) bool {
+func staysPaused(m *catalogv1.Machine) bool {
 	last := m.GetAssignment().GetLastMigration()
 	return m.GetRun().GetPaused() && m.GetAssignment().GetMigration() == nil &&
 		(last == nil || last.GetFailure() != "" || last.GetResumed() != nil)
@@ -324,7 +325,7 @@ func (g *guestSeen) isHalted(now time.Time) bool {
 }
 
 // limitsOf returns the desired limits of a machine's guest.
-func limitsOf(m *argonv1.Machine) hypervisor.Limits {
+func limitsOf(m *catalogv1.Machine) hypervisor.Limits {
 	s := m.GetSpec().GetLimits()
 	return hypervisor.Limits{
 		CPUPercent: s.GetCpuPercent(), CPUWeight: s.GetCpuWeight(),
@@ -335,7 +336,7 @@ func limitsOf(m *argonv1.Machine) hypervisor.Limits {
 // needsDeviceChange reports whether a guest's devices need to be reconciled. Devices do not change
 // during a migration, because the target guest is created with the same devices as the source
 // guest.
-func needsDeviceChange(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
+func needsDeviceChange(m *catalogv1.Machine, g guestSeen, disks disksSeen) bool {
 	if m.GetAssignment().GetMigration() != nil || g.status.State != hypervisor.Running || record.IsContainer(m) {
 		// A container is replaced instead.
 		return false
@@ -346,7 +347,7 @@ func needsDeviceChange(m *argonv1.Machine, g guestSeen, disks disksSeen) bool {
 
 // secretsOf returns the names and versions of the secrets that are mounted in a machine's guest as
 // files.
-func secretsOf(m *argonv1.Machine) string {
+func secretsOf(m *catalogv1.Machine) string {
 	var all strings.Builder
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
 		if use.GetVariable() == "" {
@@ -357,7 +358,7 @@ func secretsOf(m *argonv1.Machine) string {
 }
 
 // portsOf returns the guest-side ports of a machine's published ports, sorted.
-func portsOf(m *argonv1.Machine) []string {
+func portsOf(m *catalogv1.Machine) []string {
 	var ports []string
 	for _, p := range m.GetSpec().GetPorts() {
 		ports = append(ports, record.FormatPort(p.GetGuestPort(), p.GetUdp()))
@@ -371,7 +372,7 @@ func portsOf(m *argonv1.Machine) []string {
 // agent may accept the request and do nothing. The guest is killed on a forced stop or after the
 // stop timeout, even if pressing the button keeps failing. A paused guest is resumed first so that
 // it can shut down.
-func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
+func nextForStop(m *catalogv1.Machine, g guestSeen, now time.Time) machineStep {
 	gracePeriod := record.StopTimeout(m)
 	switch {
 	case m.GetRun().GetForceStop(), neverRan(g):
@@ -396,7 +397,7 @@ func nextForStop(m *argonv1.Machine, g guestSeen, now time.Time) machineStep {
 // A stop request can be withdrawn after the power button was pressed. If the guest is then still
 // running when the stop timeout expires, noteStop forgets the button press. A later poweroff
 // therefore counts as initiated by the guest.
-func (g *guestSeen) noteStop(m *argonv1.Machine, leased bool, now time.Time) {
+func (g *guestSeen) noteStop(m *catalogv1.Machine, leased bool, now time.Time) {
 	stops := stopRequested(m, *g)
 	switch {
 	case stops && (g.stop.since.IsZero() || !leased):
@@ -421,7 +422,7 @@ func neverRan(g guestSeen) bool {
 }
 
 // stopRequested reports whether a running guest should be shut down with its power button.
-func stopRequested(m *argonv1.Machine, g guestSeen) bool {
+func stopRequested(m *catalogv1.Machine, g guestSeen) bool {
 	w := record.DesiredHere(m)
 	return m != nil && w != argonv1.DesiredState_DESIRED_STATE_RUNNING &&
 		w != argonv1.DesiredState_DESIRED_STATE_SUSPENDED && g.adopted && !g.isSaving() && !inTransit(g)

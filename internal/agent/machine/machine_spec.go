@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -33,8 +34,8 @@ type launcher struct {
 // acceleration. The function also pins the version of the machine type at the first start.
 func (l *launcher) hardwareOn(
 	accel hypervisor.Acceleration, qemu *argonv1.QemuSupport,
-) func(*argonv1.Machine) *argonv1.Hardware {
-	return func(m *argonv1.Machine) *argonv1.Hardware {
+) func(*catalogv1.Machine) *argonv1.Hardware {
+	return func(m *catalogv1.Machine) *argonv1.Hardware {
 		record.EndDetaching(m)
 		h, st := record.HardwareOf(m), l.View.State()
 		h.Revision, h.Acceleration = record.HardwareRevision, accelerationOf(accel)
@@ -62,7 +63,7 @@ func (l *launcher) hardwareOn(
 }
 
 // spec builds the hypervisor spec of the machine's guest.
-func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hypervisor.Spec, error) {
+func (l *launcher) spec(ctx context.Context, m *catalogv1.Machine, g *guest) (hypervisor.Spec, error) {
 	// For a migration or a restore, the acceleration comes from another server, which may be hostile.
 	if !hardware.PlatformOf(m.GetSpec()).Allows(accelerationOf(g.acceleration)) {
 		return hypervisor.Spec{}, fmt.Errorf("the machine's settings do not allow the acceleration %s", g.acceleration)
@@ -116,7 +117,7 @@ func (l *launcher) spec(ctx context.Context, m *argonv1.Machine, g *guest) (hype
 }
 
 // kernelOf returns the local files for a machine's direct kernel boot, if it has one.
-func (l *launcher) kernelOf(m *argonv1.Machine) (hypervisor.Kernel, error) {
+func (l *launcher) kernelOf(m *catalogv1.Machine) (hypervisor.Kernel, error) {
 	var paths [2]string
 	for n, name := range record.BootImages(m) {
 		i := catalog.NamedIn(&l.View.State().Images, m.GetMeta().GetProject(), name)
@@ -129,7 +130,7 @@ func (l *launcher) kernelOf(m *argonv1.Machine) (hypervisor.Kernel, error) {
 }
 
 // disksOf returns the disks of a machine's guest.
-func (l *launcher) disksOf(m *argonv1.Machine, h *argonv1.Hardware) (disks []hypervisor.Disk, err error) {
+func (l *launcher) disksOf(m *catalogv1.Machine, h *argonv1.Hardware) (disks []hypervisor.Disk, err error) {
 	for _, d := range h.GetDisks() {
 		disk, err := l.diskOf(m, d)
 		if err != nil {
@@ -151,7 +152,7 @@ func diskSerial(volumeID string) string {
 }
 
 // diskOf returns the guest disk for one of the machine's volumes that is attached on this server.
-func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
+func (l *launcher) diskOf(m *catalogv1.Machine, d *argonv1.Device) (hypervisor.Disk, error) {
 	disk, _, err := l.volumes.Disk(d.GetId(), m.GetMeta().GetId())
 	if err != nil {
 		return hypervisor.Disk{}, err
@@ -170,9 +171,9 @@ func (l *launcher) diskOf(m *argonv1.Machine, d *argonv1.Device) (hypervisor.Dis
 // recordStarting also calls the hardware callback and stores the result as the machine's active
 // hardware. It returns the machine with that hardware applied.
 func (l *launcher) recordStarting(
-	ctx context.Context, id string, epoch uint64, hardware func(*argonv1.Machine) *argonv1.Hardware,
-) (*argonv1.Machine, error) {
-	m, err := l.Store.Machines.Update(ctx, id, func(m *argonv1.Machine) error {
+	ctx context.Context, id string, epoch uint64, hardware func(*catalogv1.Machine) *argonv1.Hardware,
+) (*catalogv1.Machine, error) {
+	m, err := l.Store.Machines.Update(ctx, id, func(m *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}

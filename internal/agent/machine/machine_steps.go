@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -82,7 +83,7 @@ func (p *Pass) planMachines() {
 }
 
 // planReport plans to write an observation to a machine's status, if they differ.
-func (p *Pass) planReport(m *argonv1.Machine, o observation) {
+func (p *Pass) planReport(m *catalogv1.Machine, o observation) {
 	if !p.rc.differs(o, m, p.plan.Now) {
 		return
 	}
@@ -91,7 +92,7 @@ func (p *Pass) planReport(m *argonv1.Machine, o observation) {
 	p.plan.Add("status/"+m.GetMeta().GetId(), reconcile.Job{Step: "report", Run: report})
 }
 
-func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
+func (p *Pass) planMachine(id string, m *catalogv1.Machine, local *machine) {
 	rc, key := p.rc, "machine/"+id
 	if epoch := m.GetAssignment().GetEpoch(); reconcile.AssignedTo(m, rc.ServerID) && epoch != local.epoch {
 		local.epoch, local.assignedAt, local.failures = epoch, p.plan.Now, failures{}
@@ -122,7 +123,7 @@ func (p *Pass) planMachine(id string, m *argonv1.Machine, local *machine) {
 // machineJob returns the job that executes a step, and the job's key. The job's Step field holds
 // only a suffix, which distinguishes this job from other jobs for the same step. The caller
 // completes the field by prepending the step name and the epoch.
-func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
+func (p *Pass) machineJob(id string, step machineStep, m *catalogv1.Machine, g *guest, seen machineSeen) (key string, j reconcile.Job) {
 	rc, key := p.rc, "machine/"+id
 	switch step {
 	case adopt:
@@ -189,7 +190,7 @@ func (p *Pass) machineJob(id string, step machineStep, m *argonv1.Machine, g *gu
 
 // observeMachine collects the observed state from which a machine's next step and status are
 // computed.
-func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) machineSeen {
+func (p *Pass) observeMachine(key string, m *catalogv1.Machine, local *machine) machineSeen {
 	seen := machineSeen{doing: local.doing}
 	suspending := beingSuspended(p.plan.State, m)
 	for _, g := range local.guests {
@@ -233,7 +234,7 @@ func (p *Pass) observeMachine(key string, m *argonv1.Machine, local *machine) ma
 
 // missingPrerequisite describes what this server still needs before it can run a machine. It
 // returns "" if nothing is missing.
-func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
+func (p *Pass) missingPrerequisite(m *catalogv1.Machine) string {
 	for _, id := range p.plan.State.ImagesToRun(m) {
 		if !p.images.Has(id) {
 			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
@@ -250,8 +251,8 @@ func (p *Pass) missingPrerequisite(m *argonv1.Machine) string {
 }
 
 // differs reports whether writing an observation would change the machine's record.
-func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) bool {
-	probe := &argonv1.Machine{Assignment: &argonv1.Assignment{Epoch: m.GetAssignment().GetEpoch()}, Status: m.GetStatus()}
+func (rc *Reconciler) differs(o observation, m *catalogv1.Machine, now time.Time) bool {
+	probe := &catalogv1.Machine{Assignment: &catalogv1.Assignment{Epoch: m.GetAssignment().GetEpoch()}, Status: m.GetStatus()}
 	return o.apply(probe, rc.ServerID, now)
 }
 
@@ -261,9 +262,9 @@ func (rc *Reconciler) differs(o observation, m *argonv1.Machine, now time.Time) 
 // Stale observations are harmful. For example, in an outdated catalog view, a machine that has just
 // powered itself off appears to need starting. Likewise, if a restarting machine were reported as
 // stopped, it would be assigned to another server.
-func (rc *Reconciler) report(ctx context.Context, seen *argonv1.Machine, serverName string, o observation) error {
-	var old *argonv1.MachineStatus
-	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *argonv1.Machine) error {
+func (rc *Reconciler) report(ctx context.Context, seen *catalogv1.Machine, serverName string, o observation) error {
+	var old *catalogv1.MachineStatus
+	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() ||
 			desiredHere(rc.View.State().Cluster, m) != record.DesiredHere(seen) ||
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
@@ -299,7 +300,7 @@ func (g *guest) connect(ctx context.Context) (hypervisor.Guest, error) {
 }
 
 // adopt connects to a guest that was found running.
-func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, g *guest) error {
+func (rc *Reconciler) adopt(ctx context.Context, id string, m *catalogv1.Machine, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	handle, err := g.connect(ctx)
@@ -341,7 +342,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *argonv1.Machine, 
 }
 
 // start starts the guest of a machine whose disks are all ready.
-func (rc *Reconciler) start(ctx context.Context, m *argonv1.Machine) error {
+func (rc *Reconciler) start(ctx context.Context, m *catalogv1.Machine) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
 	by, accel, err := rc.driverFor(m)
 	if err != nil {
@@ -385,7 +386,7 @@ func kindOf(a hypervisor.Acceleration) hypervisor.Kind {
 }
 
 // driverFor returns the driver and the acceleration with which this server runs a machine.
-func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
+func (rc *Reconciler) driverFor(m *catalogv1.Machine) (hypervisor.Hypervisor, hypervisor.Acceleration, error) {
 	accel, err := rc.accelerationFor(m)
 	if err != nil {
 		return nil, "", err
@@ -398,7 +399,7 @@ func (rc *Reconciler) driverFor(m *argonv1.Machine) (hypervisor.Hypervisor, hype
 }
 
 // accelerationFor returns the acceleration with which this server boots a machine.
-func (rc *Reconciler) accelerationFor(m *argonv1.Machine) (hypervisor.Acceleration, error) {
+func (rc *Reconciler) accelerationFor(m *catalogv1.Machine) (hypervisor.Acceleration, error) {
 	st := rc.View.State()
 	platform, server := workload.PlatformOf(st, m), st.Servers.Get(rc.ServerID)
 	switch {
@@ -445,7 +446,7 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 }
 
 // forward applies the currently published ports to a running guest.
-func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (rc *Reconciler) forward(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	ports, err := rc.ports.Open(ctx, m, g.id)
 	if err == nil {
 		ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
@@ -463,7 +464,7 @@ func (rc *Reconciler) forward(ctx context.Context, m *argonv1.Machine, g *guest)
 }
 
 // reloadSecrets notifies a guest of the secret versions that the machine's record lists.
-func (rc *Reconciler) reloadSecrets(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (rc *Reconciler) reloadSecrets(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 	defer cancel()
 	listener, err := hypervisor.As[hypervisor.SecretReloader](g.handle)

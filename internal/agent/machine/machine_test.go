@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -25,14 +26,14 @@ const (
 var noon = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
 // placed returns a machine that is assigned to server a with epoch 3.
-func placed(wanted argonv1.DesiredState) *argonv1.Machine {
-	return &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
+func placed(wanted argonv1.DesiredState) *catalogv1.Machine {
+	return &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
 	}
 }
 
 // limited adds limits to a machine.
-func limited(m *argonv1.Machine) *argonv1.Machine {
+func limited(m *catalogv1.Machine) *catalogv1.Machine {
 	m.Spec.Limits = &argonv1.Limits{CpuPercent: 50, CpuWeight: 10, DiskIops: 100, DiskBytesPerSecond: 1 << 20}
 	return m
 }
@@ -52,7 +53,7 @@ func fresh(g *guestSeen) {
 }
 
 // placedWith returns placed(wanted) with the changes applied.
-func placedWith(wanted argonv1.DesiredState, changes ...func(*argonv1.Machine)) *argonv1.Machine {
+func placedWith(wanted argonv1.DesiredState, changes ...func(*catalogv1.Machine)) *catalogv1.Machine {
 	m := placed(wanted)
 	for _, change := range changes {
 		change(m)
@@ -68,11 +69,11 @@ func grown(s machineSeen) machineSeen {
 
 const wantSuspended = argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 
-func resumes(checkpoint string) func(*argonv1.Machine) {
-	return func(m *argonv1.Machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: checkpoint} }
+func resumes(checkpoint string) func(*catalogv1.Machine) {
+	return func(m *catalogv1.Machine) { m.Run.Resume = &argonv1.Resume{CheckpointId: checkpoint} }
 }
 
-func checked(m *argonv1.Machine) { m.Run.Resume.Verified = true }
+func checked(m *catalogv1.Machine) { m.Run.Resume.Verified = true }
 
 func TestNextForMachine(t *testing.T) {
 	with := func(change func(*guestSeen)) machineSeen {
@@ -84,7 +85,7 @@ func TestNextForMachine(t *testing.T) {
 	ioError := func(g *guestSeen) { g.status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByDisk} }
 	tests := []struct {
 		name    string
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		seen    machineSeen
 		barred  bool
 		want    machineStep
@@ -96,18 +97,18 @@ func TestNextForMachine(t *testing.T) {
 		{name: "start after backoff", machine: placed(wantRunning), seen: machineSeen{disks: ready.disks, retryAt: noon}, want: start},
 		{name: "no start when stopped", machine: placed(wantStopped), seen: ready, want: noMachineStep},
 		{name: "no start when removed", machine: placed(wantRemoved), seen: ready, want: noMachineStep},
-		{name: "assigned to another server", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: ready, want: noMachineStep},
+		{name: "assigned to another server", machine: &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "b", Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wantRunning}}, seen: ready, want: noMachineStep},
 		{name: "limits changed", machine: limited(placed(wantRunning)), seen: with(func(*guestSeen) {}), want: limit},
 		{name: "limits unknown", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.limits.unknown = true }), want: limit},
 		{name: "limits already applied", machine: limited(placed(wantRunning)), seen: with(func(g *guestSeen) { g.limits.set = limitsOf(limited(placed(wantRunning))) }), want: noMachineStep},
 		{name: "stop takes priority over limits", machine: limited(placed(wantStopped)), seen: with(func(*guestSeen) {}), want: pressPower},
-		{name: "unassigned", machine: &argonv1.Machine{Run: &argonv1.MachineRun{Desired: wantRunning}, Assignment: &argonv1.Assignment{Epoch: 3}}, seen: ready, want: noMachineStep},
+		{name: "unassigned", machine: &catalogv1.Machine{Run: &catalogv1.MachineRun{Desired: wantRunning}, Assignment: &catalogv1.Assignment{Epoch: 3}}, seen: ready, want: noMachineStep},
 		{name: "runs", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), want: noMachineStep},
 		{name: "running without a lease is left to the supervisor", machine: placed(wantRunning), seen: with(func(*guestSeen) {}), barred: true, want: noMachineStep},
 		{name: "found running", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "found running without a record", seen: with(func(g *guestSeen) { g.adopted = false }), want: adopt},
 		{name: "machine removed", seen: with(func(*guestSeen) {}), want: kill},
-		{name: "machine moved", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
+		{name: "machine moved", machine: &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "b", Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wantRunning}}, seen: with(func(*guestSeen) {}), want: kill},
 		{name: "old epoch", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch = 2 }), want: kill},
 		{name: "old epoch, exited", machine: placed(wantRunning), seen: with(func(g *guestSeen) { g.epoch, g.exited = 2, true }), want: reap},
 		{name: "attachment ended", machine: placed(wantRunning), seen: machineSeen{guests: []guestSeen{runningGuest()}, disks: disksSeen{endReason: "deposed"}}, want: kill},
@@ -144,11 +145,11 @@ func TestNextForMachine(t *testing.T) {
 		{name: "never unpaused", machine: placed(wantRunning), seen: with(fresh), want: resume},
 		{name: "never unpaused, no lease", machine: placed(wantRunning), seen: with(fresh), barred: true, want: noMachineStep},
 		{name: "never unpaused, stop", machine: placed(wantStopped), seen: with(fresh), want: kill},
-		{name: "force stop", machine: func() *argonv1.Machine { m := placed(wantStopped); m.Run.ForceStop = true; return m }(), seen: with(func(*guestSeen) {}), want: kill},
+		{name: "force stop", machine: func() *catalogv1.Machine { m := placed(wantStopped); m.Run.ForceStop = true; return m }(), seen: with(func(*guestSeen) {}), want: kill},
 		{name: "disk no longer full", machine: placed(wantRunning), seen: with(ioError), want: resume},
 		{name: "left paused by an interrupted job", machine: placed(wantRunning), seen: with(pausedByRequest), want: resume},
 		{name: "paused for a checkpoint", machine: placed(wantRunning), seen: with(func(g *guestSeen) { pausedByRequest(g); g.phase.is = saving }), want: noMachineStep},
-		{name: "paused for a migration", machine: placedWith(wantRunning, func(m *argonv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(pausedByRequest), want: noMachineStep},
+		{name: "paused for a migration", machine: placedWith(wantRunning, func(m *catalogv1.Machine) { m.Assignment.Migration = &argonv1.Migration{} }), seen: with(pausedByRequest), want: noMachineStep},
 		{name: "suspending", machine: placed(wantSuspended), seen: with(pausedByRequest), want: noMachineStep},
 		{name: "suspended", machine: placedWith(wantSuspended, resumes("c")), seen: with(pausedByRequest), want: kill},
 		{name: "suspended, without a guest", machine: placedWith(wantSuspended, resumes("c")), seen: ready, want: noMachineStep},
@@ -185,7 +186,7 @@ func TestNextForMachine(t *testing.T) {
 // reported as running again.
 func TestStopWithdrawnAfterIgnoredPowerButton(t *testing.T) {
 	g := runningGuest()
-	state := func(m *argonv1.Machine, at time.Time) argonv1.MachineState {
+	state := func(m *catalogv1.Machine, at time.Time) argonv1.MachineState {
 		g.noteStop(m, true, at)
 		o, _ := observe(m, "a", machineSeen{guests: []guestSeen{g}, disks: disksSeen{ready: true}}, true)
 		return o.state
@@ -247,17 +248,17 @@ func TestObserve(t *testing.T) {
 	}
 	tests := []struct {
 		name    string
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		seen    machineSeen
 		barred  bool
 		want    argonv1.MachineState // Zero means no observation.
 		reason  string
 	}{
-		{name: "elsewhere", machine: &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b"}}},
+		{name: "elsewhere", machine: &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "b"}}},
 		{name: "runs", machine: placed(wantRunning), seen: guest(func(*guestSeen) {}), want: stateRunning},
-		{name: "marked as lost, and still without a lease", machine: func() *argonv1.Machine {
+		{name: "marked as lost, and still without a lease", machine: func() *catalogv1.Machine {
 			m := placed(wantRunning)
-			m.Status = &argonv1.MachineStatus{BeforeLoss: &argonv1.ReportedState{}}
+			m.Status = &catalogv1.MachineStatus{BeforeLoss: &catalogv1.ReportedState{}}
 			return m
 		}(), seen: guest(func(*guestSeen) {}), barred: true},
 		{name: "found running", machine: placed(wantRunning), seen: guest(func(g *guestSeen) { g.adopted = false })},
@@ -282,14 +283,14 @@ func TestObserve(t *testing.T) {
 		{name: "stopped", machine: placed(wantStopped), want: stateStopped},
 		{name: "stopped, disks still attached", machine: placed(wantStopped), seen: machineSeen{disks: disksSeen{held: true}}, want: stateStopping},
 		{name: "removed", machine: placed(wantRemoved), want: stateStopped},
-		{name: "powered off from inside", machine: func() *argonv1.Machine {
+		{name: "powered off from inside", machine: func() *catalogv1.Machine {
 			m := placed(wantStopped)
-			m.Status = &argonv1.MachineStatus{State: stateStopping, Reason: "powered off from inside"}
+			m.Status = &catalogv1.MachineStatus{State: stateStopping, Reason: "powered off from inside"}
 			return m
 		}(), want: stateStopped, reason: "powered off from inside"},
-		{name: "old failure is not a stop reason", machine: func() *argonv1.Machine {
+		{name: "old failure is not a stop reason", machine: func() *catalogv1.Machine {
 			m := placed(wantStopped)
-			m.Status = &argonv1.MachineStatus{State: stateFailed, Reason: "no QEMU"}
+			m.Status = &catalogv1.MachineStatus{State: stateFailed, Reason: "no QEMU"}
 			return m
 		}(), want: stateStopped},
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -60,7 +61,7 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 // reap removes a guest whose process has exited. If the guest powered itself off, the machine's
 // desired state becomes stopped, because whoever shut it down does not want it restarted. A guest
 // that crashed is restarted with increasing backoff.
-func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, allowed bool) error {
+func (rc *Reconciler) reap(ctx context.Context, m *catalogv1.Machine, g *guest, allowed bool) error {
 	unrequested := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
@@ -100,7 +101,7 @@ func (rc *Reconciler) reap(ctx context.Context, m *argonv1.Machine, g *guest, al
 }
 
 // describeCrash explains why a guest with the given last status has exited.
-func describeCrash(m *argonv1.Machine, g *guest, last hypervisor.Status) string {
+func describeCrash(m *catalogv1.Machine, g *guest, last hypervisor.Status) string {
 	what, how := "guest process exited unexpectedly", g.handle.ExitReason()
 	switch {
 	case last.State == hypervisor.Crashed:
@@ -123,15 +124,15 @@ func (m *machine) recentCrashes(now time.Time) uint32 {
 }
 
 // stopsAfterCrash reports whether a guest's last status calls for stopping its machine instead of restarting it.
-func stopsAfterCrash(m *argonv1.Machine, last hypervisor.Status) bool {
+func stopsAfterCrash(m *catalogv1.Machine, last hypervisor.Status) bool {
 	noticed := last.Reason == hypervisor.ByPanic || last.Reason == hypervisor.ByWatchdog
 	return noticed && m.GetSpec().GetModel().GetWatchdog() == argonv1.Watchdog_WATCHDOG_STOP
 }
 
 // recordStop sets a machine's desired state to stopped after its guest has ended, and emits the given event.
-func (rc *Reconciler) recordStop(ctx context.Context, m *argonv1.Machine, why *argonv1.Event) error {
+func (rc *Reconciler) recordStop(ctx context.Context, m *catalogv1.Machine, why *argonv1.Event) error {
 	epoch := m.GetAssignment().GetEpoch()
-	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *argonv1.Machine) error {
+	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -48,7 +49,7 @@ func TestGuestAgentErrorInEvent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	after := guestPause{machine: &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "m"}}, since: noon}
+	after := guestPause{machine: &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "m"}}, since: noon}
 	a := &monitor{Env: w.Env("a")}
 	a.Tick = time.Millisecond
 	a.setClock(t.Context(), &guest{handle: handle}, refusingAgent{err: errors.New(strings.Repeat(directive, 1000))}, after)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -21,7 +22,7 @@ const (
 
 // isMigrationTarget reports whether a local guest is the target of the machine's current migration.
 // Such a guest may exist but must not run.
-func isMigrationTarget(m *argonv1.Machine, serverID string, g guestSeen) bool {
+func isMigrationTarget(m *catalogv1.Machine, serverID string, g guestSeen) bool {
 	return reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetEpoch() == g.epoch
 }
 
@@ -48,7 +49,7 @@ func checkIncomingMigration(st *catalog.State, serverID, from, guestID string) e
 // the guest resumes once its migration has been removed from the machine's record, because the
 // handover can then no longer commit. The source guest resumes even if a newer migration has been
 // requested since.
-func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
+func shouldResumeAfterMigration(m *catalogv1.Machine, g guestSeen) bool {
 	switch mig := m.GetAssignment().GetMigration(); {
 	case g.phase.is == arriving:
 		return true
@@ -60,14 +61,14 @@ func shouldResumeAfterMigration(m *argonv1.Machine, g guestSeen) bool {
 
 // justArrived reports whether a machine has migrated to this server and the time at which it
 // resumed is not recorded yet.
-func justArrived(m *argonv1.Machine, serverID string, g guestSeen) bool {
+func justArrived(m *catalogv1.Machine, serverID string, g guestSeen) bool {
 	last := m.GetAssignment().GetLastMigration()
 	return reconcile.AssignedTo(m, serverID) && last.GetToServerId() == serverID && last.GetFailure() == "" && last.GetResumed() == nil &&
 		g.adopted && !g.exited && !inTransit(g) && g.status.State != hypervisor.ShutDown
 }
 
 // beingSent reports whether a guest is paused briefly by its outgoing migration.
-func beingSent(m *argonv1.Machine, g guestSeen) bool {
+func beingSent(m *catalogv1.Machine, g guestSeen) bool {
 	return m.GetAssignment().GetMigration() != nil && g.phase.of == m.GetAssignment().GetMigration().GetId() &&
 		g.status.Reason == hypervisor.ByRequest
 }
@@ -125,7 +126,7 @@ type migrationSeen struct {
 }
 
 // nextForMigration returns the source server's next step and, for abortMigration, the reason.
-func nextForMigration(m *argonv1.Machine, serverID string, seen migrationSeen, allowed bool) (step migrationStep, why string) {
+func nextForMigration(m *catalogv1.Machine, serverID string, seen migrationSeen, allowed bool) (step migrationStep, why string) {
 	mig := m.GetAssignment().GetMigration()
 	if mig == nil || !reconcile.AssignedTo(m, serverID) || !allowed {
 		return noMigrationStep, ""

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -37,7 +38,7 @@ type migrations struct {
 }
 
 // planMigration plans the source server's next migration step.
-func (p *Pass) planMigration(id string, m *argonv1.Machine, local *machine) {
+func (p *Pass) planMigration(id string, m *catalogv1.Machine, local *machine) {
 	rc, key := p.rc, "migration/"+id
 	g := local.guests[m.GetAssignment().GetEpoch()]
 	seen := p.observeMigration(key, m, local)
@@ -54,7 +55,7 @@ func (p *Pass) planMigration(id string, m *argonv1.Machine, local *machine) {
 	p.plan.Add(key, j)
 }
 
-func (p *Pass) observeMigration(key string, m *argonv1.Machine, local *machine) migrationSeen {
+func (p *Pass) observeMigration(key string, m *catalogv1.Machine, local *machine) migrationSeen {
 	to, g := m.GetAssignment().GetMigration().GetToServerId(), local.guests[m.GetAssignment().GetEpoch()]
 	seen := migrationSeen{target: to, targetAlive: p.plan.State.Leases.Get(to) != nil}
 	if s := p.plan.State.Servers.Get(to); s != nil {
@@ -78,7 +79,7 @@ func (p *Pass) observeMigration(key string, m *argonv1.Machine, local *machine) 
 
 // send migrates the machine's guest to the target server. Any failure aborts the migration, and the
 // guest keeps running here.
-func (mg *migrations) send(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (mg *migrations) send(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	err := mg.migrate(ctx, m, g)
 	if err == nil || ctx.Err() != nil || errors.Is(err, reconcile.ErrStale) {
 		return err // The next reconcile pass chooses the next step.
@@ -86,7 +87,7 @@ func (mg *migrations) send(ctx context.Context, m *argonv1.Machine, g *guest) er
 	return mg.abort(ctx, m, g, err.Error())
 }
 
-func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (mg *migrations) migrate(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	mig := m.GetAssignment().GetMigration()
 	migrator, err := hypervisor.As[hypervisor.Migrator](g.handle)
 	if err != nil {
@@ -142,7 +143,7 @@ func (mg *migrations) migrate(ctx context.Context, m *argonv1.Machine, g *guest)
 // switchOver detaches the disks of a paused guest, and sends the rest of its state. The target attaches the disks
 // once it owns the machine.
 func (mg *migrations) switchOver(
-	ctx context.Context, m *argonv1.Machine, g *guest, migrator hypervisor.Migrator,
+	ctx context.Context, m *catalogv1.Machine, g *guest, migrator hypervisor.Migrator,
 ) (sent hypervisor.Transfer, err error) {
 	notePause := func() { g.status.State, g.statusSince = hypervisor.Switchover, mg.Now() }
 	if err := mg.table.enter(ctx, g, disksReleased, "", notePause); err != nil {
@@ -160,11 +161,11 @@ func (mg *migrations) switchOver(
 // handOver assigns the machine to the guest on the target server. Until that catalog write commits,
 // the source guest owns the machine and neither guest runs. handOver retries until it knows whether
 // the write committed. If ctx is done first, only the machine's record shows the outcome.
-func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *argonv1.MigrationReport) error {
+func (mg *migrations) handOver(ctx context.Context, m *catalogv1.Machine, report *argonv1.MigrationReport) error {
 	mig := m.GetAssignment().GetMigration()
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx, mg.Store)
-		_, err := mg.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+		_, err := mg.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 			if last := now.GetAssignment().GetLastMigration(); last.GetId() == report.GetId() && last.GetFailure() == "" {
 				return catalog.ErrUnchanged // An earlier attempt was committed.
 			}
@@ -199,7 +200,7 @@ func (mg *migrations) handOver(ctx context.Context, m *argonv1.Machine, report *
 // stillCurrent reports whether the machine's assignment and migration are unchanged. It compares
 // the machine's latest record (the first argument) with the record on which the current step was
 // based (the second argument).
-func (mg *migrations) stillCurrent(now, decided *argonv1.Machine) bool {
+func (mg *migrations) stillCurrent(now, decided *catalogv1.Machine) bool {
 	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
 		now.GetAssignment().GetMigration() != nil &&
 		now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
@@ -215,7 +216,7 @@ func (mg *migrations) serverName(id string) string {
 
 // abort ends a migration and leaves the guest on this server. It first removes the migration from
 // the machine's record, so that the handover can no longer commit.
-func (mg *migrations) abort(ctx context.Context, m *argonv1.Machine, g *guest, why string) error {
+func (mg *migrations) abort(ctx context.Context, m *catalogv1.Machine, g *guest, why string) error {
 	// Finish the abort even if the daemon is shutting down.
 	ctx = context.WithoutCancel(ctx)
 	if g != nil && g.handle != nil && !chans.IsClosed(g.handle.Done()) {
@@ -255,11 +256,11 @@ func (g *guest) cancelTransfer(ctx context.Context) error {
 
 // recordFailure removes the migration from the machine's record and stores the reason for its
 // failure. It returns reconcile.ErrStale if the migration has already ended, possibly with a handover.
-func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why string) error {
+func (mg *migrations) recordFailure(ctx context.Context, m *catalogv1.Machine, why string) error {
 	ctx, cancel := reconcile.WriteContext(ctx, mg.Store)
 	defer cancel()
 	mig := m.GetAssignment().GetMigration()
-	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		if now.GetAssignment().GetMigration() == nil || now.GetAssignment().GetMigration().GetId() != mig.GetId() {
 			return reconcile.ErrStale
 		}
@@ -281,7 +282,7 @@ func (mg *migrations) recordFailure(ctx context.Context, m *argonv1.Machine, why
 
 // reportProgress returns a callback that records transfer progress at most once per
 // transferProgressInterval, and a function that stops the recording.
-func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (report func(hypervisor.Transfer), stop func()) {
+func (mg *migrations) reportProgress(ctx context.Context, m *catalogv1.Machine) (report func(hypervisor.Transfer), stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	latest := make(chan hypervisor.Transfer, 1)
 	var wg sync.WaitGroup
@@ -313,8 +314,8 @@ func (mg *migrations) reportProgress(ctx context.Context, m *argonv1.Machine) (r
 	}
 }
 
-func (mg *migrations) recordProgress(ctx context.Context, m *argonv1.Machine, t hypervisor.Transfer) {
-	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+func (mg *migrations) recordProgress(ctx context.Context, m *catalogv1.Machine, t hypervisor.Transfer) {
+	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		if !mg.stillCurrent(now, m) {
 			return reconcile.ErrStale
 		}
@@ -335,7 +336,7 @@ func progressOf(t hypervisor.Transfer) *argonv1.MigrationProgress {
 
 // receive creates a guest that waits for the incoming migration. If that fails, the machine stays
 // on the source server.
-func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
+func (mg *migrations) receive(ctx context.Context, m *catalogv1.Machine) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetMigration().GetEpoch()
 	accel := driverAcceleration(m.GetStatus().GetAcceleration())
 	g := newGuest(GuestID(id, epoch), mg.drivers.For(kindOf(accel)), guestSeen{
@@ -367,8 +368,8 @@ func (mg *migrations) receive(ctx context.Context, m *argonv1.Machine) error {
 }
 
 // announceReceiver records that the target guest is waiting, which lets the source start sending.
-func (mg *migrations) announceReceiver(ctx context.Context, m *argonv1.Machine) error {
-	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+func (mg *migrations) announceReceiver(ctx context.Context, m *catalogv1.Machine) error {
+	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		mig := now.GetAssignment().GetMigration()
 		if mig == nil || mig.GetId() != m.GetAssignment().GetMigration().GetId() || mig.GetPhase() != preparing {
 			return reconcile.ErrStale
@@ -409,7 +410,7 @@ func (mg *migrations) resumeGuest(ctx context.Context, g *guest) error {
 }
 
 // planArrival plans a job that records when a machine resumed after migrating to this server.
-func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
+func (p *Pass) planArrival(id string, m *catalogv1.Machine, local *machine) {
 	rc, g := p.rc, local.guests[m.GetAssignment().GetEpoch()]
 	if g == nil || !justArrived(m, rc.ServerID, g.guestSeen) {
 		return
@@ -425,8 +426,8 @@ func (p *Pass) planArrival(id string, m *argonv1.Machine, local *machine) {
 	})
 }
 
-func (mg *migrations) recordArrival(ctx context.Context, m *argonv1.Machine, at time.Time) error {
-	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+func (mg *migrations) recordArrival(ctx context.Context, m *catalogv1.Machine, at time.Time) error {
+	_, err := mg.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		last := now.GetAssignment().GetLastMigration()
 		if last.GetId() != m.GetAssignment().GetLastMigration().GetId() || last.GetResumed() != nil {
 			return reconcile.ErrStale

@@ -9,13 +9,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // migrating returns a machine on server a with epoch 3 that is migrating to server b with epoch 5.
-func migrating(phase argonv1.MigrationPhase, change ...func(*argonv1.Machine)) *argonv1.Machine {
+func migrating(phase argonv1.MigrationPhase, change ...func(*catalogv1.Machine)) *catalogv1.Machine {
 	m := placed(wantRunning)
 	m.Assignment.LastEpoch = 5
 	m.Assignment.Migration = &argonv1.Migration{
@@ -43,14 +44,14 @@ func TestNextForMigration(t *testing.T) {
 	}
 	tests := []struct {
 		name    string
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		seen    migrationSeen
 		barred  bool
 		want    migrationStep
 		why     string
 	}{
 		{name: "none", machine: placed(wantRunning), seen: running, want: noMigrationStep},
-		{name: "assigned to another server", machine: migrating(copying, func(m *argonv1.Machine) { m.Assignment.ServerId = "c" }), seen: running, want: noMigrationStep},
+		{name: "assigned to another server", machine: migrating(copying, func(m *catalogv1.Machine) { m.Assignment.ServerId = "c" }), seen: running, want: noMigrationStep},
 		{name: "without a lease", machine: migrating(copying), seen: running, barred: true, want: noMigrationStep},
 		{name: "target is preparing", machine: migrating(preparing), seen: running, want: noMigrationStep},
 		{name: "send", machine: migrating(copying), seen: running, want: send},
@@ -70,9 +71,9 @@ func TestNextForMigration(t *testing.T) {
 		}), want: noMigrationStep},
 		{name: "running after an earlier migration", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Running); s.guest.phase.of = "h" }), want: send},
 		{name: "sent, outcome not recorded", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.guest = guestInState(hypervisor.Migrated); s.guest.phase.of = "i" }), want: abortMigration, why: "source server was interrupted"},
-		{name: "cancelled", machine: migrating(copying, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: with(func(s *migrationSeen) { s.sending = true }), want: abortMigration, why: "migration was canceled"},
-		{name: "canceled while preparing", machine: migrating(preparing, func(m *argonv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: running, want: abortMigration, why: "migration was canceled"},
-		{name: "stopping", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: running, want: abortMigration, why: "machine is stopping"},
+		{name: "cancelled", machine: migrating(copying, func(m *catalogv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: with(func(s *migrationSeen) { s.sending = true }), want: abortMigration, why: "migration was canceled"},
+		{name: "canceled while preparing", machine: migrating(preparing, func(m *catalogv1.Machine) { m.Assignment.Migration.Cancel = true }), seen: running, want: abortMigration, why: "migration was canceled"},
+		{name: "stopping", machine: migrating(copying, func(m *catalogv1.Machine) { m.Run.Desired = wantStopped }), seen: running, want: abortMigration, why: "machine is stopping"},
 		{name: "target lost", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: abortMigration, why: "server b was lost"},
 		{name: "target lost while preparing", machine: migrating(preparing), seen: with(func(s *migrationSeen) { s.targetAlive = false }), want: abortMigration, why: "server b was lost"},
 		{name: "just before the deadline", machine: migrating(copying), seen: with(func(s *migrationSeen) { s.elapsed = 119 * time.Second }), want: send},
@@ -108,7 +109,7 @@ func TestNextForMachineDuringMigration(t *testing.T) {
 	tests := []struct {
 		name    string
 		server  string
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		seen    machineSeen
 		barred  bool
 		want    machineStep
@@ -135,8 +136,8 @@ func TestNextForMachineDuringMigration(t *testing.T) {
 		{name: "running with disks released", server: "a", machine: placed(wantRunning), seen: guest(hypervisor.Running, 3, func(g *guestSeen) { g.phase.is = handingOver }), want: resumeAfterMigration},
 		{name: "sent and handed over", server: "a", machine: there, seen: guest(hypervisor.Migrated, 3), want: kill},
 		{name: "sent, stop resumes the guest first", server: "a", machine: placed(wantStopped), seen: guest(hypervisor.Migrated, 3), want: resumeAfterMigration},
-		{name: "sending, stop aborts the migration first", server: "a", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired = wantStopped }), seen: guest(hypervisor.Migrated, 3), want: noMachineStep},
-		{name: "force stop", server: "a", machine: migrating(copying, func(m *argonv1.Machine) { m.Run.Desired, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Migrated, 3), want: kill},
+		{name: "sending, stop aborts the migration first", server: "a", machine: migrating(copying, func(m *catalogv1.Machine) { m.Run.Desired = wantStopped }), seen: guest(hypervisor.Migrated, 3), want: noMachineStep},
+		{name: "force stop", server: "a", machine: migrating(copying, func(m *catalogv1.Machine) { m.Run.Desired, m.Run.ForceStop = wantStopped, true }), seen: guest(hypervisor.Migrated, 3), want: kill},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -37,7 +38,7 @@ func (rc *Reconciler) pressAgain(ctx context.Context, g *guest) error {
 
 // kill terminates a guest immediately. If restartReason is not empty, it is reported when the next guest starts
 // under the same assignment. A server that returns from a partition may not know yet that there will be none.
-func (rc *Reconciler) kill(ctx context.Context, m *argonv1.Machine, g *guest, restartReason string) error {
+func (rc *Reconciler) kill(ctx context.Context, m *catalogv1.Machine, g *guest, restartReason string) error {
 	rc.table.mu.Lock()
 	// A guest that has already powered itself off or crashed does not count as killed.
 	g.killed = !hasEnded(g.guestSeen)
@@ -65,7 +66,7 @@ func (rc *Reconciler) pause(ctx context.Context, g *guest) error {
 	return rc.table.refreshStatus(ctx, g)
 }
 
-func (rc *Reconciler) resume(ctx context.Context, m *argonv1.Machine, g *guest) error {
+func (rc *Reconciler) resume(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	var after guestPause
 	rc.table.mu.Lock()
 	g.resumedAt = rc.Now()

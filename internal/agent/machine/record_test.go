@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
@@ -22,30 +23,30 @@ func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, c := range map[string]struct {
-		do     func(a *Reconciler, m *argonv1.Machine) error
+		do     func(a *Reconciler, m *catalogv1.Machine) error
 		reason string
 	}{
-		"migration declined": {func(a *Reconciler, m *argonv1.Machine) error {
+		"migration declined": {func(a *Reconciler, m *catalogv1.Machine) error {
 			return a.migrations.recordFailure(ended, m, "no capacity")
 		}, "machine-migration-failed"},
-		"checkpoint rejected": {func(a *Reconciler, m *argonv1.Machine) error {
+		"checkpoint rejected": {func(a *Reconciler, m *catalogv1.Machine) error {
 			return a.checkpoints.refuse(ended, m, errors.New("damaged"))
 		}, "machine-not-resumed"},
-		"checkpoint consumed": {func(a *Reconciler, m *argonv1.Machine) error {
+		"checkpoint consumed": {func(a *Reconciler, m *catalogv1.Machine) error {
 			handle, err := new(fake.Hypervisor).Start(ended, hypervisor.Spec{ID: "m-1"})
 			if err != nil {
 				return err
 			}
-			return a.checkpoints.consume(ended, m, &argonv1.Checkpoint{}, &guest{id: "m-1", handle: handle})
+			return a.checkpoints.consume(ended, m, &catalogv1.Checkpoint{}, &guest{id: "m-1", handle: handle})
 		}, "machine-resumed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := agenttest.NewCatalog(t)
-			m := &argonv1.Machine{
-				Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{
+			m := &catalogv1.Machine{
+				Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &catalogv1.Assignment{
 					ServerId: "a", Epoch: 1, LastEpoch: 2,
 					Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
-				}, Run: &argonv1.MachineRun{Desired: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
+				}, Run: &catalogv1.MachineRun{Desired: wantRunning, Resume: &argonv1.Resume{CheckpointId: "c"}},
 			}
 			if err := w.Store.Machines.Create(t.Context(), m); err != nil {
 				t.Fatal(err)
@@ -64,9 +65,9 @@ func TestWriteCompletesAfterJobCanceled(t *testing.T) {
 // again is not reported as stopped.
 func TestStaleReportIsRejected(t *testing.T) {
 	w := agenttest.NewCatalog(t)
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}, Run: &argonv1.MachineRun{Desired: wantStopped},
-		Status: &argonv1.MachineStatus{State: stateStopping, ServerId: "a", Epoch: 1},
+	m := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1}, Run: &catalogv1.MachineRun{Desired: wantStopped},
+		Status: &catalogv1.MachineStatus{State: stateStopping, ServerId: "a", Epoch: 1},
 	}
 	if err := w.Store.Machines.Create(t.Context(), m); err != nil {
 		t.Fatal(err)
@@ -74,7 +75,7 @@ func TestStaleReportIsRejected(t *testing.T) {
 	seen := proto.CloneOf(m)
 	a := newReconciler(w.Env("a"), Options{})
 	// The machine was started and then asked to stop again.
-	if _, err := w.Store.Machines.Update(t.Context(), "m", func(m *argonv1.Machine) error {
+	if _, err := w.Store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
 		m.Status.State = stateRunning
 		return nil
 	}); err != nil {
@@ -88,14 +89,14 @@ func TestStaleReportIsRejected(t *testing.T) {
 // The source plans an abort if its view does not show the handover yet. It must not reattach the disks.
 func TestAbortAfterHandoverKeepsDisksDetached(t *testing.T) {
 	w := agenttest.NewCatalog(t)
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 2},
+	m := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &catalogv1.Assignment{ServerId: "b", Epoch: 2},
 	}
 	if err := w.Store.Machines.Create(t.Context(), m); err != nil {
 		t.Fatal(err)
 	}
 	seen := proto.CloneOf(m)
-	seen.Assignment = &argonv1.Assignment{
+	seen.Assignment = &catalogv1.Assignment{
 		ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 2},
 	}
 	g := &guest{guestSeen: guestSeen{phase: guestPhase{is: handingOver, of: "i"}}}

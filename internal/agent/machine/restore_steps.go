@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -28,7 +29,7 @@ func (e unusableError) Unwrap() error { return e.error }
 // check verifies the entire memory image of the checkpoint that a machine resumes from, and then
 // requests a rollback of its disks. Nothing is changed before verification succeeds, so a corrupt
 // checkpoint does no harm.
-func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *argonv1.Machine, c *argonv1.Checkpoint) error {
+func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *catalogv1.Machine, c *catalogv1.Checkpoint) error {
 	err := cp.checkMemory(ctx, st, m, c)
 	if err == nil {
 		err = cp.rollDisksBack(ctx, m, c)
@@ -40,7 +41,7 @@ func (cp *checkpoints) check(ctx context.Context, st *catalog.State, m *argonv1.
 	return err
 }
 
-func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *argonv1.Machine, c *argonv1.Checkpoint) error {
+func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *catalogv1.Machine, c *catalogv1.Checkpoint) error {
 	if c == nil {
 		return unusableError{errors.New("checkpoint no longer exists")}
 	}
@@ -57,7 +58,7 @@ func (cp *checkpoints) checkMemory(ctx context.Context, st *catalog.State, m *ar
 // progress in the machine's status. The string argument names the activity in that report, such as
 // "checked" or "read".
 func (cp *checkpoints) withMemory(
-	ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, what string, use func(io.Reader) error,
+	ctx context.Context, m *catalogv1.Machine, c *catalogv1.Checkpoint, what string, use func(io.Reader) error,
 ) error {
 	conn, err := cp.connectMemory(ctx, c)
 	if err != nil {
@@ -108,7 +109,7 @@ func (f *progressReader) Read(p []byte) (int, error) {
 
 // rollDisksBack marks the checkpoint's memory as verified and, in the same transaction, requests a
 // rollback of the disks to the checkpoint's snapshots.
-func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
+func (cp *checkpoints) rollDisksBack(ctx context.Context, m *catalogv1.Machine, c *catalogv1.Checkpoint) error {
 	for {
 		now, err := cp.Store.Machines.Get(ctx, m.GetMeta().GetId())
 		if err != nil {
@@ -145,7 +146,7 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *argonv1.Machine, c 
 
 // stillCurrent reports whether the machine's assignment and resume request are unchanged. It
 // compares the machine's latest record (the first argument) with the earlier record m.
-func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
+func (cp *checkpoints) stillCurrent(now, m *catalogv1.Machine) bool {
 	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()
 }
@@ -154,11 +155,11 @@ func (cp *checkpoints) stillCurrent(now, m *argonv1.Machine) bool {
 // after a failure and its policy allows it, the machine boots from its disks instead. If the
 // checkpoint is from a suspend, the machine stays suspended. If a user requested the resume, the
 // machine is stopped.
-func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error) error {
+func (cp *checkpoints) refuse(ctx context.Context, m *catalogv1.Machine, why error) error {
 	var what string
 	bounded, cancel := reconcile.WriteContext(ctx, cp.Store)
 	defer cancel()
-	_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+	_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 		if !cp.stillCurrent(now, m) {
 			return reconcile.ErrStale
 		}
@@ -191,9 +192,9 @@ func (cp *checkpoints) refuse(ctx context.Context, m *argonv1.Machine, why error
 // restore creates a guest from a checkpoint's memory. The resume request is cleared immediately
 // before the vCPUs start. Until then the checkpoint holds the machine's authoritative state;
 // afterwards the running guest does.
-func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint) error {
+func (cp *checkpoints) restore(ctx context.Context, m *catalogv1.Machine, c *catalogv1.Checkpoint) error {
 	id, epoch := m.GetMeta().GetId(), m.GetAssignment().GetEpoch()
-	m, err := cp.launcher.recordStarting(ctx, id, epoch, func(*argonv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
+	m, err := cp.launcher.recordStarting(ctx, id, epoch, func(*catalogv1.Machine) *argonv1.Hardware { return record.HardwareAt(m, c) })
 	if err != nil {
 		return err
 	}
@@ -244,10 +245,10 @@ func (cp *checkpoints) restore(ctx context.Context, m *argonv1.Machine, c *argon
 
 // consume clears the resume request and then resumes the guest. While the outcome of that write is
 // unknown, the guest stays paused.
-func (cp *checkpoints) consume(ctx context.Context, m *argonv1.Machine, c *argonv1.Checkpoint, g *guest) error {
+func (cp *checkpoints) consume(ctx context.Context, m *catalogv1.Machine, c *catalogv1.Checkpoint, g *guest) error {
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx, cp.Store)
-		_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *argonv1.Machine) error {
+		_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
 			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) &&
 				now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
 				return catalog.ErrUnchanged // An earlier attempt with an unknown outcome was committed.

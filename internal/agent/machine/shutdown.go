@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -66,7 +67,7 @@ func withMachinesOrderedOff(st *catalog.State, serverID string, leaving bool, ha
 // hasActiveClients reports whether a workload that is being shut down may still have to write its
 // cached data to a file server. A server that is leaving considers only its own guests, because it
 // may lack the quorum to learn about others.
-func hasActiveClients(st *catalog.State, fileServer *argonv1.Machine, leaving bool, hasGuest func(machineID string) bool) bool {
+func hasActiveClients(st *catalog.State, fileServer *catalogv1.Machine, leaving bool, hasGuest func(machineID string) bool) bool {
 	for m := range st.InProjectOf(fileServer).MachinesSharing(fileServer.GetMeta().GetName()) {
 		if hasGuest(m.GetMeta().GetId()) || !leaving && !record.AtRest(m) && st.Leases.Has(m.GetAssignment().GetServerId()) {
 			return true
@@ -76,7 +77,7 @@ func hasActiveClients(st *catalog.State, fileServer *argonv1.Machine, leaving bo
 }
 
 // explainShutdown adds the reason to the observation of a machine that a cluster shutdown stops.
-func explainShutdown(o observation, c *argonv1.Cluster, m *argonv1.Machine) observation {
+func explainShutdown(o observation, c *argonv1.Cluster, m *catalogv1.Machine) observation {
 	if (o.state == stateStopping || o.state == stateStopped) && record.ToRun(m) && record.HeldByShutdown(c, m) {
 		o.reason = workload.ShutdownReason
 	}
@@ -85,7 +86,7 @@ func explainShutdown(o observation, c *argonv1.Cluster, m *argonv1.Machine) obse
 
 // desiredHere returns the desired state on this server of a machine record from the catalog, taking
 // a cluster shutdown into account.
-func desiredHere(c *argonv1.Cluster, m *argonv1.Machine) argonv1.DesiredState {
+func desiredHere(c *argonv1.Cluster, m *catalogv1.Machine) argonv1.DesiredState {
 	if record.ToRun(m) && record.HeldByShutdown(c, m) {
 		return argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}

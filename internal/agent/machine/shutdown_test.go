@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,7 +32,7 @@ func TestFileServerStopsAfterItsClients(t *testing.T) {
 			}
 			st.Leases.Put("other", &argonv1.Lease{ServerId: "other"})
 			put := func(name, server string, spec *argonv1.MachineSpec) {
-				st.Machines.Put(name, &argonv1.Machine{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: spec, Assignment: &argonv1.Assignment{ServerId: server}})
+				st.Machines.Put(name, &catalogv1.Machine{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: spec, Assignment: &catalogv1.Assignment{ServerId: server}})
 			}
 			put("home", "here", &argonv1.MachineSpec{Container: &argonv1.Container{Export: &argonv1.ShareExport{}}})
 			put("client", tt.clientOn, &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}})

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -36,7 +36,7 @@ func admitStarts(waiting []string, priority func(id string) int, begun []time.Ti
 
 // mayBeBooting reports whether a workload's last start can still count against the start limit. A
 // container has no firmware or kernel, so it stops counting as soon as its guest exists.
-func mayBeBooting(m *argonv1.Machine, hasGuest bool) bool {
+func mayBeBooting(m *catalogv1.Machine, hasGuest bool) bool {
 	return m.GetKind() != record.KindContainer || !hasGuest
 }
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -32,14 +32,14 @@ type startOrder struct {
 	st  *catalog.State
 	now time.Time
 	// stale reports whether a machine's status may describe a guest that no longer exists.
-	stale func(*argonv1.Machine) bool
+	stale func(*catalogv1.Machine) bool
 }
 
 // blocker explains why a machine that has already waited for the given time must not start yet. It
 // returns "" if the machine may start. The timeouts add up, so that the machines behind a broken
 // one still start in order. They also bound the effect of another server's wrong clock.
-func (o startOrder) blocker(m *argonv1.Machine, waited time.Duration) string {
-	positions := map[uint32][]*argonv1.Machine{}
+func (o startOrder) blocker(m *catalogv1.Machine, waited time.Duration) string {
+	positions := map[uint32][]*catalogv1.Machine{}
 	for e := range o.st.MachinesWithStartOrder(m.GetMeta().GetProject()) {
 		if record.StartsBefore(e, m) && record.ToRun(e) && !record.HeldByShutdown(o.st.Cluster, e) {
 			positions[e.GetSpec().GetStartOrder()] = append(positions[e.GetSpec().GetStartOrder()], e)
@@ -60,7 +60,7 @@ func (o startOrder) blocker(m *argonv1.Machine, waited time.Duration) string {
 }
 
 // awaited explains why later machines must wait for m, or returns "".
-func (o startOrder) awaited(m *argonv1.Machine) string {
+func (o startOrder) awaited(m *catalogv1.Machine) string {
 	a, state, age := m.GetAssignment(), m.GetStatus().GetState(), o.now.Sub(m.GetStatus().GetSince().AsTime())
 	switch delay := m.GetSpec().GetStartDelay().AsDuration(); {
 	case state == stateFailed, state == statePending && age >= startOrderTimeout:
@@ -74,7 +74,7 @@ func (o startOrder) awaited(m *argonv1.Machine) string {
 }
 
 // startOrderBlocker explains why a machine must not start yet, or returns "".
-func (p *Pass) startOrderBlocker(m *argonv1.Machine, local *machine) string {
+func (p *Pass) startOrderBlocker(m *catalogv1.Machine, local *machine) string {
 	if len(local.guests) > 0 || !p.plan.Allowed || record.IsContainer(m) || !record.ToRunHere(m) ||
 		!reconcile.AssignedTo(m, p.rc.ServerID) {
 		local.orderWait = orderWait{}
@@ -92,7 +92,7 @@ func (p *Pass) startOrderBlocker(m *argonv1.Machine, local *machine) string {
 
 // staleStatus reports whether a machine may appear to be running only because its status predates a
 // power failure. Another server corrects the status or loses its lease within two lease periods.
-func (p *Pass) staleStatus(m *argonv1.Machine) bool {
+func (p *Pass) staleStatus(m *catalogv1.Machine) bool {
 	if reconcile.AssignedTo(m, p.rc.ServerID) {
 		local := p.rc.table.machines[m.GetMeta().GetId()]
 		return local == nil || len(local.guests) == 0

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -34,18 +35,18 @@ func TestStartOrder(t *testing.T) {
 	} {
 		st := catalog.NewState()
 		st.Leases.Put("s", &argonv1.Lease{})
-		add := func(name, project string, order uint32, state argonv1.MachineState) *argonv1.Machine {
-			st.Machines.Put(name, &argonv1.Machine{
-				Meta: &argonv1.Meta{Id: name, Name: name, Project: project}, Assignment: &argonv1.Assignment{ServerId: "s"},
+		add := func(name, project string, order uint32, state argonv1.MachineState) *catalogv1.Machine {
+			st.Machines.Put(name, &catalogv1.Machine{
+				Meta: &argonv1.Meta{Id: name, Name: name, Project: project}, Assignment: &catalogv1.Assignment{ServerId: "s"},
 				Spec:   &argonv1.MachineSpec{StartOrder: order, StartDelay: durationpb.New(delay)},
-				Run:    &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-				Status: &argonv1.MachineStatus{State: state, Since: timestamppb.New(now.Add(-c.age))},
+				Run:    &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+				Status: &catalogv1.MachineStatus{State: state, Since: timestamppb.New(now.Add(-c.age))},
 			})
 			return st.Machines.Get(name)
 		}
 		add("first", c.project, 1, c.state)
 		second, last := add("second", "", 2, stateStarting), add("last", "", 0, stateStarting)
-		order := startOrder{st, now, func(*argonv1.Machine) bool { return c.stale }}
+		order := startOrder{st, now, func(*catalogv1.Machine) bool { return c.stale }}
 		if got := order.blocker(second, c.waited); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -47,7 +48,7 @@ type observation struct {
 	// lastFailure describes the last crash that this daemon process has seen.
 	lastFailure string
 	crashes     uint32
-	prepared    *argonv1.PreparedImage
+	prepared    *catalogv1.PreparedImage
 	// diskSizes are the sizes of the disks as announced to the guest.
 	diskSizes []*argonv1.DiskSize
 }
@@ -56,7 +57,7 @@ type observation struct {
 // state is unknown, which happens in two cases. In the first, the daemon has found a guest but has
 // not connected to it yet. In the second, this server is not allowed to start workloads, so another
 // server might have taken the machine over.
-func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
+func observe(m *catalogv1.Machine, serverID string, seen machineSeen, allowed bool) (o observation, ok bool) {
 	if !reconcile.AssignedTo(m, serverID) {
 		return observation{}, false
 	}
@@ -91,7 +92,7 @@ func observe(m *argonv1.Machine, serverID string, seen machineSeen, allowed bool
 // observeSuspended returns the state of a machine that has no guest and whose desired state is
 // suspended. If no checkpoint holds the machine's memory, that memory is lost and the desired state
 // is about to revert to running.
-func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bool) {
+func observeSuspended(m *catalogv1.Machine, disks disksSeen) (o observation, ok bool) {
 	switch {
 	case m.GetRun().GetResume() == nil:
 		return observation{}, false
@@ -102,14 +103,14 @@ func observeSuspended(m *argonv1.Machine, disks disksSeen) (o observation, ok bo
 }
 
 // whyStopped returns the recorded stop reason, which is preserved until the next start.
-func whyStopped(m *argonv1.Machine) string {
+func whyStopped(m *catalogv1.Machine) string {
 	if s := m.GetStatus(); s.GetState() == stateStopping || s.GetState() == stateStopped {
 		return s.GetReason()
 	}
 	return ""
 }
 
-func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation {
+func observeGuest(m *catalogv1.Machine, g guestSeen, disks disksSeen) observation {
 	o := observation{
 		state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info,
 		limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy,
@@ -149,9 +150,9 @@ func observeGuest(m *argonv1.Machine, g guestSeen, disks disksSeen) observation 
 const processHalted = "guest process was stopped by a signal"
 
 // apply writes an observation to a machine's status and reports whether the status changed.
-func (o observation) apply(m *argonv1.Machine, serverID string, now time.Time) bool {
+func (o observation) apply(m *catalogv1.Machine, serverID string, now time.Time) bool {
 	old, markedLost := record.ReportedStatus(m), m.GetStatus().GetBeforeLoss() != nil
-	next := &argonv1.MachineStatus{
+	next := &catalogv1.MachineStatus{
 		State: o.state, ServerId: serverID, Epoch: m.GetAssignment().GetEpoch(),
 		Reason:       fieldlimit.Truncate(o.reason),
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
@@ -195,7 +196,7 @@ func (o observation) hasGuest() bool {
 }
 
 // statusEvent returns the event for a status change, or nil if there is none.
-func statusEvent(m *argonv1.Machine, old *argonv1.MachineStatus, serverName string) *argonv1.Event {
+func statusEvent(m *catalogv1.Machine, old *catalogv1.MachineStatus, serverName string) *argonv1.Event {
 	now := m.GetStatus()
 	if now.GetState() == old.GetState() && now.GetEpoch() == old.GetEpoch() {
 		switch {

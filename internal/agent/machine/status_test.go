@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -15,12 +15,12 @@ import (
 // A guest that outlives the loss of its server's lease is not reported as a new start.
 func TestStatusAfterServerReturns(t *testing.T) {
 	m, since := placed(wantRunning), timestamppb.New(time.Unix(1000, 0))
-	m.Status = &argonv1.MachineStatus{
+	m.Status = &catalogv1.MachineStatus{
 		State: statePending, ServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Starts: 1,
-		BeforeLoss: &argonv1.ReportedState{State: stateRunning, Since: since},
+		BeforeLoss: &catalogv1.ReportedState{State: stateRunning, Since: since},
 	}
 	old := record.ReportedStatus(m)
-	want := &argonv1.MachineStatus{State: stateRunning, ServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Starts: 1, Since: since}
+	want := &catalogv1.MachineStatus{State: stateRunning, ServerId: "a", Epoch: m.GetAssignment().GetEpoch(), Starts: 1, Since: since}
 	if changed := (observation{state: stateRunning}).apply(m, "a", time.Unix(2000, 0)); !changed || !proto.Equal(m.GetStatus(), want) {
 		t.Errorf("changed = %v, status = %v; want %v", changed, m.GetStatus(), want)
 	}

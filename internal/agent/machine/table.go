@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -55,7 +55,7 @@ type machine struct {
 	// assignedAt is when that assignment was first seen.
 	assignedAt time.Time
 	// prepared is the result of unpacking the instance's next image, or nil if there is none yet.
-	prepared *argonv1.PreparedImage
+	prepared *catalogv1.PreparedImage
 	// lastStart is the time of the last attempt to start a guest.
 	lastStart time.Time
 	orderWait orderWait

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -24,13 +25,13 @@ func TestContainerGetsTrustedVolumesOnly(t *testing.T) {
 		{"trusted-container", argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, record.KindContainer, false},
 		{"untrusted-machine", argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED, record.KindVM, false},
 	} {
-		if err := w.Store.Volumes.Create(t.Context(), &argonv1.Volume{Meta: &argonv1.Meta{Id: c.volume, Name: c.volume}, Trust: c.trust}); err != nil {
+		if err := w.Store.Volumes.Create(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Id: c.volume, Name: c.volume}, Trust: c.trust}); err != nil {
 			t.Fatal(err)
 		}
 		if err := w.View.Sync(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}, Kind: c.kind}
+		m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m"}, Kind: c.kind}
 		_, err := a.disksOf(m, &argonv1.Hardware{Disks: []*argonv1.Device{{Id: c.volume}}})
 		if (err != nil) != c.refused || err != nil && !strings.Contains(err.Error(), "volume "+c.volume+" is untrusted") {
 			t.Errorf("%s: got %v, want refused=%t", c.volume, err, c.refused)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -27,7 +28,7 @@ type Meter struct {
 	domains     hypervisor.Accountant
 	state       func() *catalog.State
 	volumes     *metrics.Volumes
-	guestMemory func(*argonv1.Machine) uint64
+	guestMemory func(*catalogv1.Machine) uint64
 
 	work            host.WorkloadCPU
 	network, writes host.Rates
@@ -37,7 +38,7 @@ type Meter struct {
 // nil. guestMemory returns the memory usage that a machine's guest reports, or 0.
 func New(
 	serverID string, runner proc.Runner, domains hypervisor.Accountant, state func() *catalog.State,
-	volumes *metrics.Volumes, guestMemory func(*argonv1.Machine) uint64,
+	volumes *metrics.Volumes, guestMemory func(*catalogv1.Machine) uint64,
 ) *Meter {
 	return &Meter{serverID: serverID, runner: runner, domains: domains, state: state, volumes: volumes, guestMemory: guestMemory}
 }

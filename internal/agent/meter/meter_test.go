@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -17,7 +18,7 @@ import (
 // Per-device and per-volume counters are aggregated by machine.
 func TestWorkloadUsage(t *testing.T) {
 	st := catalog.NewState()
-	st.Machines.Put("m", &argonv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v", "w"}, Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b"}}}})
+	st.Machines.Put("m", &catalogv1.Machine{Spec: &argonv1.MachineSpec{VolumeIds: []string{"v", "w"}, Networks: []*argonv1.NetworkInterface{{Mac: "a"}, {Mac: "b"}}}})
 	state := func() *catalog.State { return st }
 	w, now := &Meter{state: state, volumes: metrics.NewVolumes(state)}, time.Now()
 	w.usage(now, map[string]cgroup.Usage{"m": {}}, nil)

@@ -14,8 +14,8 @@ import (
 // backupState returns a catalog in which the backup of machine web has succeeded and then failed.
 func backupState() *catalog.State {
 	st, prod := catalog.NewState(), map[string]string{"env": "prod"}
-	st.Machines.Put("W", &argonv1.Machine{Meta: &argonv1.Meta{Name: "web", Labels: prod}})
-	st.Machines.Put("T", &argonv1.Machine{Meta: &argonv1.Meta{Name: "test"}})
+	st.Machines.Put("W", &catalogv1.Machine{Meta: &argonv1.Meta{Name: "web", Labels: prod}})
+	st.Machines.Put("T", &catalogv1.Machine{Meta: &argonv1.Meta{Name: "test"}})
 	st.BackupTargets.Put("T", &catalogv1.BackupTarget{Meta: &argonv1.Meta{Name: "nas"}, StoredBytes: 9, DamagedBackupIds: []string{"a", "b"}})
 	st.BackupPolicies.Put("P", &catalogv1.BackupPolicy{Meta: &argonv1.Meta{Name: "nightly"}, Spec: &argonv1.BackupPolicySpec{Target: "nas", Selector: prod}})
 	for n, state := range map[int64]argonv1.BackupJobState{1: record.JobSucceeded, 2: record.JobFailed} {

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	_ "go.etcd.io/etcd/server/v3/embed"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/fence"
@@ -31,8 +32,8 @@ import (
 // attached is a stub attachment with a fixed condition.
 type attached struct{ condition argonv1.VolumeCondition }
 
-func (a attached) Status() *argonv1.VolumeStatus {
-	return &argonv1.VolumeStatus{Condition: a.condition}
+func (a attached) Status() *argonv1.PrimaryStatus {
+	return &argonv1.PrimaryStatus{Condition: a.condition}
 }
 
 func (attached) Counters() mirror.Counters {
@@ -46,17 +47,17 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	st.Revision = 7
 	st.Servers.Put("S", &argonv1.Server{Meta: &argonv1.Meta{Name: "s1"}, Disks: []*argonv1.Disk{{Problem: "it is gone"}}, Roles: record.AllRoles()})
 	st.Usage.Put("S", &argonv1.Usage{Shares: []*argonv1.ShareUsage{{Name: "home"}, {Name: "home", Project: "team"}}, FreeBytes: 5, TotalBytes: 10})
-	st.Stores.Put("B", &argonv1.Store{Meta: &argonv1.Meta{Name: "big"}})
-	st.Volumes.Put("V", &argonv1.Volume{
+	st.Stores.Put("B", &catalogv1.Store{Meta: &argonv1.Meta{Name: "big"}})
+	st.Volumes.Put("V", &catalogv1.Volume{
 		Meta: &argonv1.Meta{Name: "db"}, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}, {State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC}},
 	})
-	st.Machines.Put("M", &argonv1.Machine{
-		Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
+	st.Machines.Put("M", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "S"}, Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PAUSED},
 	})
-	st.Machines.Put("C", &argonv1.Machine{
+	st.Machines.Put("C", &catalogv1.Machine{
 		Meta: &argonv1.Meta{Name: "shop-1", Project: "team"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{App: "shop", Number: 1},
-		Assignment: &argonv1.Assignment{ServerId: "S"}, Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
+		Assignment: &catalogv1.Assignment{ServerId: "S"}, Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 	})
 	state := func() *catalog.State { return st }
 	s, served = New("v1", slog.New(slog.DiscardHandler)), NewVolumes(state)
@@ -70,8 +71,8 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	}})
 	const mac = "52:54:00:00:00:01"
 	router := catalog.NewState()
-	router.Machines.Put("R", &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "R", Name: "router"}, Assignment: &argonv1.Assignment{ServerId: "S"},
+	router.Machines.Put("R", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "R", Name: "router"}, Assignment: &catalogv1.Assignment{ServerId: "S"},
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: mac}}},
 	})
 	s.Add(Spoofing{ServerID: "S", State: router.Relink, Read: func() (map[string]uint64, error) {

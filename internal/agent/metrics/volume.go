@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -30,7 +31,7 @@ func NewVolumes(state func() *catalog.State) *Volumes {
 
 // Attached is a volume that is attached on this server. See volume.Attachment.
 type Attached interface {
-	Status() *argonv1.VolumeStatus
+	Status() *argonv1.PrimaryStatus
 }
 
 // counted is implemented by attachments of replicated volumes. See mirror.Attachment.
@@ -146,7 +147,7 @@ func (v *Volumes) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func (v *Volume) collect(of *argonv1.Volume, out chan<- prometheus.Metric) {
+func (v *Volume) collect(of *catalogv1.Volume, out chan<- prometheus.Metric) {
 	project, name := projectLabel(of), of.GetMeta().GetName()
 	for _, h := range v.took {
 		if h != nil {

@@ -51,8 +51,8 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	office := &catalogv1.Network{Meta: meta("office"), Vni: 1, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{Bridge: "br0"}}}}
 	shop := &catalogv1.Network{Meta: meta("shop"), Vni: 2, Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Overlay{Overlay: &argonv1.Overlay{Subnets: []string{"10.1.0.0/24"}}}}}
 	nic := &argonv1.NetworkInterface{NetworkId: shop.GetMeta().GetId(), Mac: "52:54:00:00:00:02", Addresses: []string{"10.1.0.2"}}
-	web := &argonv1.Machine{
-		Meta: meta("web"), Kind: record.KindContainer, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1},
+	web := &catalogv1.Machine{
+		Meta: meta("web"), Kind: record.KindContainer, Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1},
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{nic}},
 	}
 	address := &catalogv1.FloatingIP{Meta: meta("site"), Spec: &argonv1.FloatingIPSpec{

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/network/bgp"
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -18,7 +18,7 @@ import (
 // This file manages the floating IPs of this server's machines.
 
 // Release implements agent/machine.Networks.
-func (n *Reconciler) Release(m *argonv1.Machine) error {
+func (n *Reconciler) Release(m *catalogv1.Machine) error {
 	id := m.GetMeta().GetId()
 	n.mu.Lock()
 	answered := slices.ContainsFunc(layout.ActiveFloatingIPs(n.list), func(a layout.FloatingIP) bool { return a.Machine == id })

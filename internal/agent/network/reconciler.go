@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
@@ -305,7 +306,7 @@ func (n *Reconciler) SupportsVLANs() bool { return n.vlans() }
 func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
 
 // Plug implements agent/machine.Networks.
-func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (n *Reconciler) Plug(m *catalogv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
 	if kind == hypervisor.Veth {
 		is, err := n.plugVeth(m, i)
 		is.MTU = n.mtu(i)
@@ -318,7 +319,7 @@ func (n *Reconciler) Plug(m *argonv1.Machine, i *argonv1.NetworkInterface, kind 
 }
 
 // guest identifies the guest that this server creates for a machine.
-func (n *Reconciler) guest(m *argonv1.Machine) fabric.Guest {
+func (n *Reconciler) guest(m *catalogv1.Machine) fabric.Guest {
 	g := fabric.Guest{ID: m.GetMeta().GetId(), Name: m.GetMeta().GetName(), Epoch: m.GetAssignment().GetEpoch()}
 	if m.GetAssignment().GetServerId() != n.serverID {
 		g.Epoch = m.GetAssignment().GetMigration().GetEpoch()
@@ -337,7 +338,7 @@ func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
 }
 
 // plugVeth creates the veth end for an interface of an app instance or a Xen domain.
-func (n *Reconciler) plugVeth(m *argonv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
+func (n *Reconciler) plugVeth(m *catalogv1.Machine, i *argonv1.NetworkInterface) (is hypervisor.Network, err error) {
 	is = hypervisor.Network{Kind: hypervisor.Veth, MAC: i.GetMac()}
 	network := n.view.State().Networks.Get(i.GetNetworkId())
 	is.Host, _ = netip.ParseAddr(n.view.State().Servers.Get(n.serverID).GetAddress()) // Possible rejects a host name.

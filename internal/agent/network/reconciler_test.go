@@ -3,6 +3,7 @@ package network
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -14,8 +15,8 @@ func TestRelevantChanges(t *testing.T) {
 		return catalog.Changes{Refs: map[catalog.Ref]struct{}{{Kind: kind, ID: "x"}: {}}}
 	}
 	now := catalog.NewState()
-	now.Machines.Put("x", &argonv1.Machine{
-		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "shop"}}}, Assignment: &argonv1.Assignment{ServerId: "a"},
+	now.Machines.Put("x", &catalogv1.Machine{
+		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "shop"}}}, Assignment: &catalogv1.Assignment{ServerId: "a"},
 	})
 	now.Servers.Put("x", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	for _, tt := range []struct {

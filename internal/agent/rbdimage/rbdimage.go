@@ -5,6 +5,7 @@ package rbdimage
 import (
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -13,7 +14,7 @@ import (
 
 // Maintainer carries out the next task for an image and records the result. See rbd.Store.
 type Maintainer interface {
-	Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdImage) error
+	Maintain(ctx context.Context, v *catalogv1.Volume, i *argonv1.RbdImage) error
 }
 
 // Reconciler plans the work on RBD images.
@@ -38,7 +39,7 @@ func (r Reconciler) Plan(plan *reconcile.Plan, hasImage func(imageID string) boo
 	}
 }
 
-func (r Reconciler) planVolume(plan *reconcile.Plan, v *argonv1.Volume, hasImage func(imageID string) bool) {
+func (r Reconciler) planVolume(plan *reconcile.Plan, v *catalogv1.Volume, hasImage func(imageID string) bool) {
 	for _, i := range v.GetRbdImages() {
 		task, base := rbd.NextTask(v, i), i.GetBaseImageId()
 		job := reconcile.Job{

@@ -1,21 +1,19 @@
 package reconcile
 
-import (
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-)
+import catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 
 // AssignedTo reports whether a machine is assigned to the server, regardless of its desired state.
-func AssignedTo(m *argonv1.Machine, serverID string) bool {
+func AssignedTo(m *catalogv1.Machine, serverID string) bool {
 	return m != nil && m.GetAssignment().GetServerId() == serverID && serverID != ""
 }
 
 // MigratesTo reports whether a machine is migrating to the server.
-func MigratesTo(m *argonv1.Machine, serverID string) bool {
+func MigratesTo(m *catalogv1.Machine, serverID string) bool {
 	return m.GetAssignment().GetMigration().GetToServerId() == serverID && serverID != ""
 }
 
 // AwaitsVerification reports whether a machine's disks must be left untouched until its checkpoint
 // has been verified.
-func AwaitsVerification(m *argonv1.Machine) bool {
+func AwaitsVerification(m *catalogv1.Machine) bool {
 	return m.GetRun().GetResume() != nil && !m.GetRun().GetResume().GetVerified()
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -179,7 +180,7 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 //
 // The replica may already exist, if it was created before the server had a second disk or before a
 // catalog restore. In that case, the replica's current disk is recorded.
-func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argonv1.Replica, exists bool) {
+func (p *Pass) planDiskChoice(disks *placement.Disks, v *catalogv1.Volume, r *argonv1.Replica, exists bool) {
 	var name string
 	if exists {
 		name = p.rc.storage.Disk(v.GetMeta().GetId(), r.GetId())
@@ -190,7 +191,7 @@ func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argo
 		return // the leader places another replica elsewhere
 	}
 	p.plan.Add(replicaJob(v, r), reconcile.Job{Step: "choose disk", Run: func(ctx context.Context) error {
-		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *argonv1.Volume, r *argonv1.Replica) error {
+		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 			if !record.AwaitsDisk(r) {
 				return reconcile.ErrStale
 			}
@@ -203,7 +204,7 @@ func (p *Pass) planDiskChoice(disks *placement.Disks, v *argonv1.Volume, r *argo
 
 // deferRemoval removes a replica from the volume's record although the replica's disk is unusable.
 // The replica's files are deleted when the disk recovers.
-func (rc *Reconciler) deferRemoval(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica) error {
+func (rc *Reconciler) deferRemoval(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
 	left := Leftover{volumeID, replicaID, record.DiskOf(r)}
 	if err := rc.storage.MarkLeftover(left); err != nil {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -28,7 +29,7 @@ func TestMissingDiskIsNotRetired(t *testing.T) {
 		st := catalog.NewState()
 		was := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Disks: []*argonv1.Disk{{}, {Name: "d1", Leaving: c.leaving}}}
 		if c.replica {
-			st.Volumes.Put("v", &argonv1.Volume{Meta: &argonv1.Meta{Id: "v"}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: "a", Disk: "d1"}}})
+			st.Volumes.Put("v", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v"}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: "a", Disk: "d1"}}})
 		}
 		is := &argonv1.Server{Meta: was.GetMeta(), Roles: record.AllRoles(), Disks: withObserved(st, was, []*argonv1.Disk{{}}, time.Time{})}
 		if events := diskEvents(was, is, map[string]int{"d1": c.unrecorded}); len(events) != 1 || !strings.Contains(events[0].GetMessage(), c.says) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -42,7 +43,7 @@ func (s maintenanceStep) String() string {
 //
 // The cached record can be older than a local snapshot. A snapshot is therefore kept if the record
 // has not allocated its ID yet.
-func nextMaintenance(v *argonv1.Volume, r *argonv1.Replica, seen device.ReplicaInfo) (step maintenanceStep, forget []uint32) {
+func nextMaintenance(v *catalogv1.Volume, r *argonv1.Replica, seen device.ReplicaInfo) (step maintenanceStep, forget []uint32) {
 	for _, id := range seen.Snapshots {
 		recorded := slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetId() == id })
 		if !recorded && id < v.GetNextSnapshotId() {
@@ -73,7 +74,7 @@ func (p *Pass) planMaintenance() {
 	}
 }
 
-func (p *Pass) planReplicaMaintenance(v *argonv1.Volume, r *argonv1.Replica) {
+func (p *Pass) planReplicaMaintenance(v *catalogv1.Volume, r *argonv1.Replica) {
 	rc, id := p.rc, v.GetMeta().GetId()
 	key := fmt.Sprintf("upkeep/%s/%d", id, r.GetId())
 	seen, err := rc.storage.Inspect(id, r.GetId())
@@ -116,7 +117,7 @@ func (rc *Reconciler) forgetSnapshots(ctx context.Context, volumeID string, repl
 	return failed
 }
 
-func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
+func (rc *Reconciler) copyBase(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
 	err := rc.runThrottled(ctx, func() (bool, error) { return rc.storage.Flatten(ctx, v.GetMeta().GetId(), replicaID) })
 	if err != nil {
 		return fmt.Errorf("flatten replica %d: %w", replicaID, err)
@@ -124,8 +125,8 @@ func (rc *Reconciler) copyBase(ctx context.Context, v *argonv1.Volume, replicaID
 	return rc.recordFlattened(ctx, v, replicaID)
 }
 
-func (rc *Reconciler) recordFlattened(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
-	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
+func (rc *Reconciler) recordFlattened(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
+	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 		if !r.GetBased() {
 			return reconcile.ErrStale
 		}

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -17,7 +18,7 @@ func TestNextMaintenance(t *testing.T) {
 	flattening := &argonv1.Base{ImageId: "i", Flattening: true}
 	for _, tt := range []struct {
 		name   string
-		v      *argonv1.Volume
+		v      *catalogv1.Volume
 		r      *argonv1.Replica
 		seen   device.ReplicaInfo
 		want   maintenanceStep
@@ -26,25 +27,25 @@ func TestNextMaintenance(t *testing.T) {
 		{name: "nothing to do", r: &argonv1.Replica{State: inSync}},
 		{name: "compactable", r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Compactable: true}, want: compact},
 		{
-			name: "a snapshot was removed", v: &argonv1.Volume{NextSnapshotId: 4, Snapshots: []*argonv1.Snapshot{{Id: 2}}},
+			name: "a snapshot was removed", v: &catalogv1.Volume{NextSnapshotId: 4, Snapshots: []*argonv1.Snapshot{{Id: 2}}},
 			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{1, 2, 3, 4}}, want: forgetSnapshots, forget: []uint32{1, 3},
 		},
 		{
-			name: "snapshot newer than the view", v: &argonv1.Volume{NextSnapshotId: 4},
+			name: "snapshot newer than the view", v: &catalogv1.Volume{NextSnapshotId: 4},
 			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{4, 5}},
 		},
 		{
-			name: "volume being removed", v: &argonv1.Volume{NextSnapshotId: 4, Removing: true},
+			name: "volume being removed", v: &catalogv1.Volume{NextSnapshotId: 4, Removing: true},
 			r: &argonv1.Replica{State: inSync}, seen: device.ReplicaInfo{Snapshots: []uint32{1}},
 		},
-		{name: "based, not flattening", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}},
-		{name: "flattening", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}, want: copyBase},
-		{name: "flattened, not recorded", v: &argonv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
-		{name: "base dropped by a full resync", v: &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
+		{name: "based, not flattening", v: &catalogv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}},
+		{name: "flattening", v: &catalogv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, seen: device.ReplicaInfo{Based: true}, want: copyBase},
+		{name: "flattened, not recorded", v: &catalogv1.Volume{Base: flattening}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
+		{name: "base dropped by a full resync", v: &catalogv1.Volume{Base: &argonv1.Base{ImageId: "i"}}, r: &argonv1.Replica{State: inSync, Based: true}, want: recordFlattened},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.v == nil {
-				tt.v = &argonv1.Volume{}
+				tt.v = &catalogv1.Volume{}
 			}
 			step, forget := nextMaintenance(tt.v, tt.r, tt.seen)
 			if step != tt.want || !slices.Equal(forget, tt.forget) {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	device "github.com/argon-cluster/argon/internal/volume"
@@ -63,7 +64,7 @@ type ImageStates interface {
 	// Has reports whether an image is completely stored on this server.
 	Has(imageID string) bool
 	// Fetchable reports whether another live server has a complete copy of an image.
-	Fetchable(image *argonv1.Image) bool
+	Fetchable(image *catalogv1.Image) bool
 }
 
 // Reconciler manages this server's replicas and disks. Its methods are safe for concurrent use.

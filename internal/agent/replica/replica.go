@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -66,7 +67,7 @@ type observedReplica struct {
 // A new replica starts empty in two cases. In the first, the base is a snapshot of another volume
 // and is not stored on this server. Snapshots are never fetched. In the second, the volume is in
 // use and its base image is unavailable.
-func nextForReplica(v *argonv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
+func nextForReplica(v *catalogv1.Volume, r *argonv1.Replica, seen observedReplica) (step replicaStep, behind bool) {
 	fresh, base := record.Unwritten(v), record.ReplicaBase(v)
 	removing := record.BeingRemoved(r)
 	switch {
@@ -119,7 +120,7 @@ func (p *Pass) planReplicas() {
 	}
 }
 
-func (p *Pass) planReplica(v *argonv1.Volume, r *argonv1.Replica, disks func() *placement.Disks) {
+func (p *Pass) planReplica(v *catalogv1.Volume, r *argonv1.Replica, disks func() *placement.Disks) {
 	rc := p.rc
 	seen := p.observeBase(v, r)
 	seen.bad = record.OnBadDisk(p.own, r)
@@ -140,17 +141,17 @@ func (p *Pass) planReplica(v *argonv1.Volume, r *argonv1.Replica, disks func() *
 const maxPinTime = 6 * time.Hour
 
 // pinned reports whether an export is reading a surplus replica, and may still delay its removal.
-func (p *Pass) pinned(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p *Pass) pinned(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	info, err := p.rc.storage.Inspect(v.GetMeta().GetId(), r.GetId())
 	return err == nil && info.Pinned && p.plan.Now.Sub(r.GetSince().AsTime()) < maxPinTime
 }
 
-func replicaJob(v *argonv1.Volume, r *argonv1.Replica) string {
+func replicaJob(v *catalogv1.Volume, r *argonv1.Replica) string {
 	return fmt.Sprintf("replica/%s/%d", v.GetMeta().GetId(), r.GetId())
 }
 
 // observeBase checks whether a volume's base is stored on this server.
-func (p *Pass) observeBase(v *argonv1.Volume, r *argonv1.Replica) observedReplica {
+func (p *Pass) observeBase(v *catalogv1.Volume, r *argonv1.Replica) observedReplica {
 	rc, base := p.rc, v.GetBase()
 	if id := base.GetImageId(); id != "" {
 		image := p.plan.State.Images.Get(id)
@@ -164,7 +165,7 @@ func (p *Pass) observeBase(v *argonv1.Volume, r *argonv1.Replica) observedReplic
 	}
 }
 
-func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replica, behind bool) {
+func (p *Pass) addReplica(step replicaStep, v *catalogv1.Volume, r *argonv1.Replica, behind bool) {
 	rc := p.rc
 	j, key := reconcile.Job{Step: step.String()}, replicaJob(v, r)
 	switch step {
@@ -186,7 +187,7 @@ func (p *Pass) addReplica(step replicaStep, v *argonv1.Volume, r *argonv1.Replic
 	p.plan.Add(key, j)
 }
 
-func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, behind bool) error {
+func (rc *Reconciler) createReplica(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, behind bool) error {
 	volumeID, replicaID := v.GetMeta().GetId(), r.GetId()
 	req := device.ReplicaSpec{
 		Store: driver.ReplicaEngine(v), VolumeID: volumeID, ReplicaID: replicaID, Disk: record.DiskOf(r),
@@ -215,10 +216,10 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *argonv1.Volume, r *a
 //
 // The update also requires that the volume's record still names the base from which the replica was
 // created. This check is needed because a base that no replica needs may be deleted.
-func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
+func (rc *Reconciler) recordCreated(ctx context.Context, v *catalogv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
-	_, err := rc.updateReplica(bounded, v, req.ReplicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
+	_, err := rc.updateReplica(bounded, v, req.ReplicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_CREATING || req.Base != nil && !proto.Equal(req.Base, v.GetBase()) {
 			return reconcile.ErrStale
 		}
@@ -246,9 +247,9 @@ func (rc *Reconciler) recordCreated(ctx context.Context, v *argonv1.Volume, req 
 
 // recordCreateFailure records why a replica cannot be created, unless that reason is already
 // recorded.
-func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *argonv1.Volume, replicaID uint32, why string) {
+func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *catalogv1.Volume, replicaID uint32, why string) {
 	why = fieldlimit.Truncate(why)
-	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *argonv1.Volume, r *argonv1.Replica) error {
+	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 		if r.GetReason() == why {
 			return reconcile.ErrStale
 		}
@@ -267,11 +268,11 @@ func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *argonv1.Volume
 // markMissing records that a replica's data is gone because its disk was replaced or the data is
 // corrupt. The same transaction checks that the volume is still detached and that another replica
 // is in sync.
-func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missing *argonv1.Replica) error {
+func (rc *Reconciler) markMissing(ctx context.Context, v *catalogv1.Volume, missing *argonv1.Replica) error {
 	const why = "missing from its server's disk and will be rebuilt"
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
-	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *argonv1.Volume, r *argonv1.Replica) error {
+	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		other := slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool { return o != r && record.InSync(o) })
 		if !record.InSync(r) || r.GetIncarnation() != missing.GetIncarnation() || v.GetAttachment() != nil || !other {
 			return reconcile.ErrStale
@@ -287,7 +288,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *argonv1.Volume, missin
 	return nil
 }
 
-func (rc *Reconciler) removeReplica(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
+func (rc *Reconciler) removeReplica(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
 	volumeID := v.GetMeta().GetId()
 	if err := rc.storage.Remove(volumeID, replicaID); err != nil {
 		return fmt.Errorf("delete replica %d: %w", replicaID, err)
@@ -299,8 +300,8 @@ func (rc *Reconciler) removeReplica(ctx context.Context, v *argonv1.Volume, repl
 }
 
 // removeFromRecord removes a replica from the volume's record.
-func (rc *Reconciler) removeFromRecord(ctx context.Context, v *argonv1.Volume, replicaID uint32) error {
-	_, err := rc.updateReplica(ctx, v, replicaID, func(v *argonv1.Volume, r *argonv1.Replica) error {
+func (rc *Reconciler) removeFromRecord(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
+	_, err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		if !record.BeingRemoved(r) {
 			return reconcile.ErrStale
 		}
@@ -315,9 +316,9 @@ func (rc *Reconciler) removeFromRecord(ctx context.Context, v *argonv1.Volume, r
 
 // updateReplica changes this server's replica in the volume's record.
 func (rc *Reconciler) updateReplica(
-	ctx context.Context, v *argonv1.Volume, replicaID uint32, change func(*argonv1.Volume, *argonv1.Replica) error,
-) (*argonv1.Volume, error) {
-	v, err := rc.Store.Volumes.Update(ctx, v.GetMeta().GetId(), func(v *argonv1.Volume) error {
+	ctx context.Context, v *catalogv1.Volume, replicaID uint32, change func(*catalogv1.Volume, *argonv1.Replica) error,
+) (*catalogv1.Volume, error) {
+	v, err := rc.Store.Volumes.Update(ctx, v.GetMeta().GetId(), func(v *catalogv1.Volume) error {
 		for _, r := range v.GetReplicas() {
 			if r.GetId() == replicaID && r.GetServerId() == rc.ServerID {
 				return change(v, r)

@@ -3,6 +3,7 @@ package replica
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -52,7 +53,7 @@ func TestNextForReplica(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			v := &argonv1.Volume{Epoch: tt.epoch, Base: tt.base}
+			v := &catalogv1.Volume{Epoch: tt.epoch, Base: tt.base}
 			step, behind := nextForReplica(v, &argonv1.Replica{State: tt.state}, tt.seen)
 			if step != tt.want || behind != tt.behind {
 				t.Errorf("got %v, behind %v; want %v, %v", step, behind, tt.want, tt.behind)

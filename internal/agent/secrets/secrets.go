@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
@@ -200,7 +201,7 @@ type Resolved struct {
 }
 
 // Resolve decrypts the secrets that an app instance or container machine uses.
-func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved, err error) {
+func (m *Manager) Resolve(ctx context.Context, of *catalogv1.Machine) (f Resolved, err error) {
 	for _, use := range of.GetSpec().GetContainer().GetSecrets() {
 		value, err := m.secretValue(ctx, of, use)
 		switch {
@@ -223,7 +224,7 @@ func (m *Manager) Resolve(ctx context.Context, of *argonv1.Machine) (f Resolved,
 
 // secretValue decrypts a secret that a machine uses. A confined server fetches the value from a
 // voter.
-func (m *Manager) secretValue(ctx context.Context, of *argonv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
+func (m *Manager) secretValue(ctx context.Context, of *catalogv1.Machine, use *argonv1.SecretRef) ([]byte, error) {
 	st := m.view.State()
 	if record.Confined(st.Servers.Get(m.serverID)) {
 		return m.fetchSecretValue(ctx, st, &peerv1.FetchSecretValueRequest{

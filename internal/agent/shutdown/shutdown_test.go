@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -16,13 +17,13 @@ import (
 func TestAwaitMoves(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
-		machine *argonv1.Machine
+		machine *catalogv1.Machine
 		waits   bool
 	}{
-		{"migrating", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "b", Epoch: 2}}}, true},
-		{"shut down to start elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1, Move: &argonv1.Move{FromServerId: "a", Epoch: 1}}}, true},
-		{"no target", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 1}}, false},
-		{"elsewhere", &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "b", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "c", Epoch: 2}}}, false},
+		{"migrating", &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "b", Epoch: 2}}}, true},
+		{"shut down to start elsewhere", &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1, Move: &catalogv1.Move{FromServerId: "a", Epoch: 1}}}, true},
+		{"no target", &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 1}}, false},
+		{"elsewhere", &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "b", Epoch: 1, Migration: &argonv1.Migration{ToServerId: "c", Epoch: 2}}}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(context.Background())

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -54,11 +55,11 @@ func TestServersThatStopTogether(t *testing.T) {
 			for _, id := range tt.off {
 				st.Leases.Delete(id)
 			}
-			st.Machines.Put("m", &argonv1.Machine{Meta: &argonv1.Meta{Id: "m"}, Assignment: &argonv1.Assignment{ServerId: "d"}})
-			st.Volumes.Put("v", &argonv1.Volume{
+			st.Machines.Put("m", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m"}, Assignment: &catalogv1.Assignment{ServerId: "d"}})
+			st.Volumes.Put("v", &catalogv1.Volume{
 				Meta: &argonv1.Meta{Id: "v"}, Attachment: &argonv1.Attachment{ServerId: "d"}, Replicas: []*argonv1.Replica{{Id: 1, ServerId: "e"}},
 			})
-			st.Stores.Put("big", &argonv1.Store{Deployment: &argonv1.CephDeployment{Disks: []*argonv1.CephDisk{{ServerId: tt.osdOn}}}})
+			st.Stores.Put("big", &catalogv1.Store{Deployment: &argonv1.CephDeployment{Disks: []*argonv1.CephDisk{{ServerId: tt.osdOn}}}})
 			st = st.Relink()
 			needed := ""
 			for _, id := range servers {

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
@@ -59,7 +60,7 @@ func newTwoDisks(t *testing.T, group mirror.Group) *twoDisks {
 	for _, id := range []string{"A", "B"} {
 		info, err := replicas.Create(replica.CreateSpec{VolumeID: id, ReplicaID: 1, Size: size})
 		must(t, err)
-		must(t, store.Volumes.Create(ctx, &argonv1.Volume{
+		must(t, store.Volumes.Create(ctx, &catalogv1.Volume{
 			Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, DesiredReplicas: 1, NextSnapshotId: 1,
 			Replicas: []*argonv1.Replica{{Id: 1, ServerId: "S", State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Incarnation: info.Incarnation}},
 		}))

@@ -98,6 +98,6 @@ func (s *standbyAttachment) Abandon() {
 }
 
 // Status implements agentvolume.Attachment.
-func (s *standbyAttachment) Status() *argonv1.VolumeStatus {
-	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+func (s *standbyAttachment) Status() *argonv1.PrimaryStatus {
+	return &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }

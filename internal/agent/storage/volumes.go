@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
@@ -167,12 +167,12 @@ func Notes(events *catalog.EventQueue, view *catalog.View) func(string, volume.N
 type Records struct{ *catalog.Store }
 
 // UpdateVolume implements mirror.Catalog.
-func (r Records) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (r Records) UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	return r.Volumes.Update(ctx, id, change)
 }
 
 // GetVolume implements mirror.Catalog.
-func (r Records) GetVolume(ctx context.Context, id string) (*argonv1.Volume, error) {
+func (r Records) GetVolume(ctx context.Context, id string) (*catalogv1.Volume, error) {
 	return r.Volumes.Get(ctx, id)
 }
 
@@ -180,12 +180,12 @@ func (r Records) GetVolume(ctx context.Context, id string) (*argonv1.Volume, err
 type View struct{ *catalog.View }
 
 // Volume implements mirror.View.
-func (v View) Volume(id string) *argonv1.Volume { return v.State().Volumes.Get(id) }
+func (v View) Volume(id string) *catalogv1.Volume { return v.State().Volumes.Get(id) }
 
 // ServerAlive implements mirror.View.
 func (v View) ServerAlive(id string) bool { return placement.Alive(v.State(), id) }
 
 // StoreStatus returns the status of the named store, or nil if there is no such store.
-func (v View) StoreStatus(name string) *argonv1.StoreStatus {
+func (v View) StoreStatus(name string) *catalogv1.StoreStatus {
 	return catalog.Named(&v.State().Stores, name).GetStatus()
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 )
@@ -34,8 +35,8 @@ func TestReleaseSockets(t *testing.T) {
 	}
 	c, dir := agenttest.NewCatalog(t), t.TempDir()
 	socket := func(id string) string { return filepath.Join(dir, id+".nbd") }
-	volume := &argonv1.Volume{Meta: &argonv1.Meta{Id: "b", Name: "b"}}
-	machine := &argonv1.Machine{Meta: &argonv1.Meta{Name: "m"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"a"}}}
+	volume := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "b", Name: "b"}}
+	machine := &catalogv1.Machine{Meta: &argonv1.Meta{Name: "m"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"a"}}}
 	must(c.Store.Volumes.Create(ctx, volume))
 	must(c.Store.Machines.Create(ctx, machine))
 	must(c.View.Sync(ctx))

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -65,8 +66,8 @@ func receiver(t *testing.T) (c *Transport, follow func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = store.Machines.Create(ctx, &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &argonv1.Assignment{
+	err = store.Machines.Create(ctx, &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "m"}, Assignment: &catalogv1.Assignment{
 			ServerId: "a", Epoch: 3,
 			Migration: &argonv1.Migration{Id: "i", ToServerId: "b", Epoch: 4, Phase: argonv1.MigrationPhase_MIGRATION_PHASE_COPYING},
 		},

@@ -19,8 +19,8 @@ func (endingAttachment) Ready() <-chan struct{} {
 	return ready
 }
 
-func (endingAttachment) Status() *argonv1.VolumeStatus {
-	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED}
+func (endingAttachment) Status() *argonv1.PrimaryStatus {
+	return &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED}
 }
 
 // No guest may start on an attachment that is ready only because it is ending. Such an attachment

@@ -64,7 +64,7 @@ type Attachment interface {
 	Detach(ctx context.Context) error
 	// Abandon ends the attachment immediately, as a crash would.
 	Abandon()
-	Status() *argonv1.VolumeStatus
+	Status() *argonv1.PrimaryStatus
 }
 
 // ErrGuestRestartRequired means that a running guest may have lost writes that were acknowledged

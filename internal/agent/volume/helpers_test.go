@@ -7,6 +7,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -18,8 +19,8 @@ const (
 )
 
 // placed returns a machine that is assigned to server a with epoch 3.
-func placed(wanted argonv1.DesiredState) *argonv1.Machine {
-	return &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 3}, Run: &argonv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
+func placed(wanted argonv1.DesiredState) *catalogv1.Machine {
+	return &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 3}, Run: &catalogv1.MachineRun{Desired: wanted}, Spec: &argonv1.MachineSpec{StopTimeout: durationpb.New(10 * time.Second)},
 	}
 }

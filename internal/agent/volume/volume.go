@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -86,7 +87,7 @@ func (s volumeStep) String() string {
 // guest on this server stay attached for as long as the guest exists. The guests map has an entry
 // for each machine with a guest on this server, and the value reports whether that guest may keep
 // running.
-func demandFor(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, guests map[string]bool) demand {
+func demandFor(st *catalog.State, v *catalogv1.Volume, serverID string, seen volumeSeen, guests map[string]bool) demand {
 	id := v.GetMeta().GetId()
 	if seen.handingOver {
 		return demand{}
@@ -125,7 +126,7 @@ func releasedByGuest(st *catalog.State, volumeID, machineID string, guests map[s
 // nextForVolume returns the next step for a volume on this server. The string result describes
 // anything that prevents attaching the volume.
 func nextForVolume(
-	st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool,
+	st *catalog.State, v *catalogv1.Volume, serverID string, seen volumeSeen, want demand, guests map[string]bool,
 	allowed bool,
 ) (step volumeStep, why string) {
 	have := seen.attached
@@ -174,7 +175,7 @@ func adoptsStandby(have, want demand) bool {
 // this server, from a lost server, or from a server whose machine has been reassigned here. A
 // volume cannot be taken from a live server that is using it. The exception is a server that has
 // failed to release the volume within releaseTimeout.
-func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, want demand, overdue bool) string {
+func attachBlockedReason(st *catalog.State, v *catalogv1.Volume, serverID string, want demand, overdue bool) string {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
@@ -206,7 +207,7 @@ func attachBlockedReason(st *catalog.State, v *argonv1.Volume, serverID string, 
 
 // isPreemptible reports whether a live server has a volume attached only for background work, such
 // as a resync or scrub. That server detaches the volume when another server needs it.
-func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
+func isPreemptible(st *catalog.State, v *catalogv1.Volume) bool {
 	a := v.GetAttachment()
 	return record.ForMaintenance(a) && placement.Alive(st, a.GetServerId())
 }
@@ -218,7 +219,7 @@ func isPreemptible(st *catalog.State, v *argonv1.Volume) bool {
 // Only one server does this work. If a server already has the volume attached, that server does it.
 // Otherwise the volume's store chooses the server. The attachment is kept at least until it is
 // ready, because detaching earlier would discard its progress.
-func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen volumeSeen) bool {
+func shouldMaintain(st *catalog.State, v *catalogv1.Volume, serverID string, seen volumeSeen) bool {
 	if v.GetRemoving() || inUse(st, v) || seen.yielded {
 		return false
 	}
@@ -249,7 +250,7 @@ func shouldMaintain(st *catalog.State, v *argonv1.Volume, serverID string, seen 
 //
 // A volume does not wait if it has a surplus replica or a replica on a removed server. Such a
 // replica can leave the in-sync set only while the volume is attached.
-func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
+func waitsAfterRestore(st *catalog.State, v *catalogv1.Volume) bool {
 	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
 	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)
 }
@@ -257,7 +258,7 @@ func waitsAfterRestore(st *catalog.State, v *argonv1.Volume) bool {
 // hasWork reports whether a volume's record shows work that only a primary can do. For a volume
 // that was never attached, the work waits until all replicas exist, because a replica that is
 // created after the first attachment needs a resync.
-func hasWork(st *catalog.State, v *argonv1.Volume) bool {
+func hasWork(st *catalog.State, v *catalogv1.Volume) bool {
 	creating := func(r *argonv1.Replica) bool {
 		return record.BeingCreated(r) && placement.Alive(st, r.GetServerId())
 	}
@@ -275,14 +276,14 @@ func hasWork(st *catalog.State, v *argonv1.Volume) bool {
 }
 
 // inUse reports whether the volume is a disk of a machine that is assigned to a server.
-func inUse(st *catalog.State, v *argonv1.Volume) bool {
-	return slices.ContainsFunc(machinesOf(st, v.GetMeta().GetId()), func(m *argonv1.Machine) bool {
+func inUse(st *catalog.State, v *catalogv1.Volume) bool {
+	return slices.ContainsFunc(machinesOf(st, v.GetMeta().GetId()), func(m *catalogv1.Machine) bool {
 		return m.GetAssignment().GetServerId() != ""
 	})
 }
 
 // machinesOf returns the machines that have the volume as a disk, oldest first.
-func machinesOf(st *catalog.State, volumeID string) []*argonv1.Machine {
+func machinesOf(st *catalog.State, volumeID string) []*catalogv1.Machine {
 	return slices.Collect(st.MachinesOf(volumeID))
 }
 

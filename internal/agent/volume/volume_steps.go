@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -72,7 +72,7 @@ const releaseTimeout = 30 * time.Second
 
 // releaseOverdue tracks how long a machine on this server has been waiting for a confined server to
 // detach the volume. It reports whether the wait has reached releaseTimeout.
-func (v *volume) releaseOverdue(st *catalog.State, rec *argonv1.Volume, serverID string, want demand, now time.Time) bool {
+func (v *volume) releaseOverdue(st *catalog.State, rec *catalogv1.Volume, serverID string, want demand, now time.Time) bool {
 	a := rec.GetAttachment()
 	if want.use != forMachine || a.GetServerId() == serverID || !record.Revocable(a, st.Servers.Get(a.GetServerId())) {
 		v.blockedSince = time.Time{}
@@ -118,7 +118,7 @@ func (p *Pass) ownVolumes() map[string]bool {
 	return ids
 }
 
-func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Guests) {
+func (p *Pass) planVolume(id string, v *catalogv1.Volume, local *volume, guests Guests) {
 	rc, key := p.rc, "volume/"+id
 	seen := local.observe(p.plan.Now)
 	for _, m := range machinesOf(p.plan.State, id) {
@@ -174,7 +174,7 @@ func (p *Pass) planVolume(id string, v *argonv1.Volume, local *volume, guests Gu
 // clearAttachment clears a stale attachment from the record of a volume that is being removed. Such
 // a volume cannot be attached again.
 func (rc *Reconciler) clearAttachment(ctx context.Context, id string, epoch uint64) error {
-	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+	_, err := rc.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 		if !v.GetRemoving() || v.GetEpoch() != epoch || v.GetAttachment().GetServerId() != rc.ServerID {
 			return reconcile.ErrStale
 		}
@@ -337,7 +337,7 @@ func (p *Pass) reportVolume(id string, local *volume) {
 // planConnected keeps the Connected flag in the volume's record up to date. The flag blocks
 // operations that would disrupt a connected client. A volume that is being rolled back cannot be
 // marked connected until the rollback is done.
-func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
+func (p *Pass) planConnected(v *catalogv1.Volume, local *volume) {
 	rc, at := p.rc, v.GetAttachment()
 	want := local.connections > 0
 	if at.GetServerId() != rc.ServerID || at.GetMachineId() != "" || at.GetConnected() == want || want && v.GetRollbackTo() != 0 {
@@ -345,7 +345,7 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 	}
 	id, epoch := v.GetMeta().GetId(), v.GetEpoch()
 	p.plan.Add("volume-connected/"+id, reconcile.Job{Step: "record", Run: func(ctx context.Context) error {
-		_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		_, err := rc.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 			if v.GetEpoch() != epoch || v.GetAttachment() == nil || want && v.GetRollbackTo() != 0 {
 				return reconcile.ErrStale
 			}
@@ -362,7 +362,7 @@ func (p *Pass) planConnected(v *argonv1.Volume, local *volume) {
 // requestRelease asks another server to detach a volume that this server needs. The other server
 // has the volume attached only for background work, such as a resync or scrub.
 func (rc *Reconciler) requestRelease(ctx context.Context, id string) error {
-	_, err := rc.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+	_, err := rc.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 		at := v.GetAttachment()
 		if at == nil || at.GetConnected() || at.GetMachineId() != "" || at.GetRequestedBy() == rc.ServerID {
 			return reconcile.ErrStale

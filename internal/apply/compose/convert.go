@@ -62,18 +62,8 @@ type document struct {
 	position int
 	// origin is the Compose key or the local file that the document was made from.
 	origin     string
-	request    request
+	request    schema.Object
 	directives apply.Directives
-}
-
-// request is a create request or a resource.
-type request = proto.Message
-
-func nameOf(r request) string {
-	if resource, ok := r.(schema.Object); ok {
-		return resource.GetMeta().GetName()
-	}
-	return r.(interface{ GetName() string }).GetName()
 }
 
 func (c *converter) convert() {
@@ -121,8 +111,8 @@ func (c *converter) service(name string) *service {
 }
 
 // add records a document. Adding the same origin again has no effect.
-func (c *converter) add(origin string, r request, d apply.Directives) {
-	key := documentKey{string(proto.MessageName(r)), nameOf(r)}
+func (c *converter) add(origin string, r schema.Object, d apply.Directives) {
+	key := documentKey{string(proto.MessageName(r)), r.GetMeta().GetName()}
 	if other, ok := c.documents[key]; !ok {
 		c.documents[key] = document{len(c.documents), origin, r, d}
 	} else if other.origin != origin && !(d.External && other.directives.External) {
@@ -142,7 +132,7 @@ func (c *converter) manifest(fileName string) (*argonv1.ManifestFile, error) {
 		file.Content = append(file.Content, text...)
 	}
 	for _, s := range c.services {
-		file.PullPolicies[s.app.GetName()] = s.pull
+		file.PullPolicies[s.app.GetMeta().GetName()] = s.pull
 	}
 	return file, nil
 }

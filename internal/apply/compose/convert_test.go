@@ -17,6 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
@@ -62,29 +63,29 @@ func TestConvert(t *testing.T) {
 	}{
 		{"names", web("") + "  My_DB: {image: 'db:${TAG}'}", `name: my-shop-my-db .*aliases: - my_db .*imageId: db:7`, ""},
 		{"unset variable", web("user: $NOBODY"), ``, `"NOBODY" variable is not set`},
-		{"environment", web("env_file: app.env, environment: [B=inline, TAG, UNSET]"), `environment: - A=file - B=inline - TAG=7 labels`, ""},
+		{"environment", web("env_file: app.env, environment: [B=inline, TAG, UNSET]"), `environment: - A=file - B=inline - TAG=7 replace`, ""},
 		{"extends", web("extends: {file: base.yaml, service: base}"), `user: www`, "./state is replaced"},
 		{"include", web("") + "include: [base.yaml]", `name: my-shop-base`, "./state is replaced"},
 		{"entrypoint", web("entrypoint: a, command: b 'c d'"), `command: - a arguments: - b - c d`, ""},
-		{"empty entrypoint", web("entrypoint: [], command: b"), `command: - b labels`, ""},
+		{"empty entrypoint", web("entrypoint: [], command: b"), `command: - b replace`, ""},
 		{"default memory", "services: {web: {image: app}}", `memoryBytes: 1GiB`, "web (1.0 GiB)"},
 		{"limits", web("deploy: {resources: {limits: {cpus: 0.1, memory: 1.5G}}}"), `memoryBytes: 1536MiB .*cpuPercent: 10 `, ""},
 		{"health check", web("healthcheck: {test: a b, retries: 5}"), `- /bin/sh - -c - a b interval: 30s timeout: 30s retries: 5`, ""},
-		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app labels`, ""},
+		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app replace`, ""},
 		{"job", web("depends_on: {init: {condition: service_completed_successfully}}") + "  init: {image: app, restart: 'on-failure:3'}", `tasks: 1 retries: 3 .*condition: completed`, ""},
 		{"server without restarts", web("restart: 'no', ports: ['80:80']"), `instances: 1`, "restarts after every exit"},
 		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1`, "port 80 is not published"},
 		{"internal network", web("networks: [a, b]") + "networks: {a: {internal: true}, b: {external: true}}", `networkId: b .*networkId: my-shop-a .*name: b external: true`, ""},
 		{"links", web("links: ['db:sql']") + "  db: {image: db}", `aliases: - db - sql`, ""},
-		{"volume", web("volumes: [db:/d]") + "volumes: {db: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-db sizeBytes: 1GiB`, ""},
+		{"volume", web("volumes: [db:/d]") + "volumes: {db: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-db labels: .* spec: sizeBytes: 1GiB`, ""},
 		{"volume of replicas", web("volumes: [db:/d], scale: 2") + "volumes: {db: {}}", `seed: true .*kind: share name: my-shop-db-share`, ""},
 		{"volumes_from", web("volumes: [/d]") + "  cron: {image: app, volumes_from: ['web:ro']}", `path: /d readOnly: true .*kind: share`, ""},
 		{"anonymous volume", web("volumes: [/d], scale: 2"), `my-shop-web-d-\{instance} .*name: my-shop-web-d-2`, ""},
 		{"read-only directory", web("volumes: ['./conf:/etc/app:ro']"), `path: /etc/app/run.sh mode: "0555" tmpfs: - path: /etc/app`, ""},
 		{"writable directory", web("volumes: ['./conf:/etc/app']"), `path: /etc/app noCopy: true`, "read-only copies of 1 local file"},
-		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data labels`, "replaced by the volume"},
+		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data replace`, "replaced by the volume"},
 		{"built image", web("") + "  api: {build: src}", `imageId: my_shop-api:latest`, "does not build"},
-		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app labels`, "./src is not mounted"},
+		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app replace`, "./src is not mounted"},
 		{"secret", web("secrets: [{source: s, target: t, uid: '5', mode: 0440}]") + "secrets: {s: {environment: TOKEN}}", `path: /run/secrets/t uid: 5 mode: "0440" .*YWJj`, ""},
 		{"file outside the project", web("secrets: [s]") + "secrets: {s: {file: links/passwd}}", ``, "/etc/passwd is copied"},
 		{"config", web("configs: [c]") + "configs: {c: {content: abc}}", `path: /c .*YWJj`, ""},
@@ -171,9 +172,9 @@ func TestDocumentsPreserveValues(t *testing.T) {
 		container := &argonv1.Container{Arguments: rapid.SliceOf(text).Draw(t, "arguments")}
 		for _, want := range []proto.Message{
 			secrets.New(&argonv1.Meta{Name: "a"}, rapid.SliceOf(rapid.Byte()).Draw(t, "value")),
-			&argonv1.CreateAppRequest{Name: "a", Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: container}}},
+			&argonv1.App{Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: container}}},
 		} {
-			document, _ := apply.Encode(want, apply.Directives{})
+			document, _ := apply.Encode(want.(schema.Object), apply.Directives{})
 			got, err := apply.Read("test", document, nil)
 			if err != nil || len(got) != 1 || !proto.Equal(got[0].Request, want) {
 				t.Fatalf("%s\nis not read back as %v (error: %v)", document, want, err)

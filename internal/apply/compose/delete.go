@@ -6,6 +6,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 )
 
@@ -28,15 +29,15 @@ func DeletionScope(ctx context.Context, o Options) (selector map[string]string, 
 
 // addExternals adds a document for each external resource, whether or not a service uses it.
 func (c *converter) addExternals() {
-	add := func(external types.External, r request) {
+	add := func(external types.External, r schema.Object) {
 		if external {
 			c.add("", r, apply.Directives{External: true})
 		}
 	}
 	for _, v := range c.project.Volumes {
-		add(v.External, &argonv1.CreateVolumeRequest{Name: externalName(v.Name)})
-		add(v.External, &argonv1.CreateShareRequest{Name: externalName(v.Name)})
-		add(v.External, &argonv1.CreateShareRequest{Name: resourceName(v.Name) + shareSuffix})
+		add(v.External, &argonv1.Volume{Meta: &argonv1.Meta{Name: externalName(v.Name)}})
+		add(v.External, &argonv1.Share{Meta: &argonv1.Meta{Name: externalName(v.Name)}})
+		add(v.External, &argonv1.Share{Meta: &argonv1.Meta{Name: resourceName(v.Name) + shareSuffix}})
 	}
 	for _, n := range c.project.Networks {
 		add(n.External, &argonv1.Network{Meta: &argonv1.Meta{Name: externalName(n.Name)}})

@@ -58,7 +58,7 @@ func (s *service) applyExtension() {
 	if !ok {
 		return
 	}
-	text, err := json.Marshal(map[string]any{"kind": catalog.KindApp, "name": s.app.GetName(), "spec": spec})
+	text, err := json.Marshal(map[string]any{"kind": catalog.KindApp, "name": s.app.GetMeta().GetName(), "spec": spec})
 	if !s.check(s.key(extensionKey), err) {
 		return
 	}

@@ -23,7 +23,7 @@ func (c *converter) connectNetworks() {
 			s.Networks = map[string]*types.ServiceNetworkConfig{"default": nil}
 			s.warn(s.key("network_mode"), "%s is replaced by the project's default network", s.NetworkMode)
 		case "none":
-			c.connectPrivately(s.key("network_mode"), resourceName(s.app.GetName(), "none"), s)
+			c.connectPrivately(s.key("network_mode"), resourceName(s.app.GetMeta().GetName(), "none"), s)
 		default:
 			s.fail(s.key("network_mode"),
 				"%s is not supported, because an instance can move between servers: use networks and ports", s.NetworkMode)

@@ -20,7 +20,7 @@ import (
 type service struct {
 	*report
 	types.ServiceConfig
-	app *argonv1.CreateAppRequest
+	app *argonv1.App
 	// spec, template and container are parts of app.
 	spec      *argonv1.AppSpec
 	template  *argonv1.MachineSpec
@@ -41,8 +41,12 @@ func (c *converter) newService(config types.ServiceConfig, awaits map[string]boo
 	s := &service{report: &c.report, ServiceConfig: config, awaits: awaits, container: &argonv1.Container{}}
 	s.template = &argonv1.MachineSpec{Container: s.container}
 	s.spec = &argonv1.AppSpec{Template: s.template}
-	s.app = &argonv1.CreateAppRequest{
-		Name: resourceName(c.project.Name, s.Name), Spec: s.spec, Labels: c.labels(s.key(), s.Labels, s.Deploy.Labels),
+	s.app = &argonv1.App{
+		Meta: &argonv1.Meta{
+			Name:   resourceName(c.project.Name, s.Name),
+			Labels: c.labels(s.key(), s.Labels, s.Deploy.Labels),
+		},
+		Spec: s.spec,
 	}
 	s.setImage(c.project.Name)
 	s.setProcess()

@@ -149,7 +149,7 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 // its volume only to those.
 func (s *service) awaitDirectly(mounts []mount) {
 	for _, m := range mounts {
-		job := m.service.app.GetName()
+		job := m.service.app.GetMeta().GetName()
 		if s.awaits[m.service.Name] &&
 			!slices.ContainsFunc(s.spec.GetDependsOn(), func(d *argonv1.AppDependency) bool { return d.GetApp() == job }) {
 			s.spec.DependsOn = append(s.spec.DependsOn, &argonv1.AppDependency{
@@ -184,11 +184,11 @@ func (c *converter) storageLabels(st storage) map[string]string {
 }
 
 func (c *converter) addVolume(st storage) {
-	v := &argonv1.CreateVolumeRequest{Name: st.name}
+	v := &argonv1.Volume{Meta: &argonv1.Meta{Name: st.name}, Spec: &argonv1.VolumeSpec{}}
 	if !st.external {
-		v.SizeBytes, v.Replicas, v.Labels = uint64(cmp.Or(st.Size, c.defaults.VolumeSize)), st.Replicas, c.storageLabels(st)
+		v.Spec.SizeBytes, v.Spec.Replicas, v.Meta.Labels = uint64(cmp.Or(st.Size, c.defaults.VolumeSize)), st.Replicas, c.storageLabels(st)
 		if st.Store != "" {
-			v.Storage = &argonv1.Storage{Store: st.Store}
+			v.Spec.Storage = &argonv1.Storage{Store: st.Store}
 		}
 	}
 	c.add(st.origin, v, apply.Directives{External: st.external})
@@ -200,17 +200,17 @@ const shareSuffix = "-share"
 
 // addShare adds the document of a share, and returns the share's name.
 func (c *converter) addShare(st storage, mounts []mount) string {
-	share := &argonv1.CreateShareRequest{Name: st.name}
+	share := &argonv1.Share{Meta: &argonv1.Meta{Name: st.name}, Spec: &argonv1.ShareSpec{}}
 	if !st.external {
-		share.Name += shareSuffix
-		share.Labels = c.storageLabels(st)
+		share.Meta.Name += shareSuffix
+		share.Meta.Labels = c.storageLabels(st)
 		share.Spec = &argonv1.ShareSpec{
 			SizeBytes: uint64(cmp.Or(st.Size, c.defaults.VolumeSize)), Replicas: st.Replicas, Store: st.Store,
-			NetworkId: c.commonNetwork(st.origin, share.GetName(), mounts),
+			NetworkId: c.commonNetwork(st.origin, share.GetMeta().GetName(), mounts),
 		}
 	}
 	c.add(st.origin, share, apply.Directives{External: st.external})
-	return share.GetName()
+	return share.GetMeta().GetName()
 }
 
 // commonNetwork returns a network that connects all users of a share, and creates one if necessary.

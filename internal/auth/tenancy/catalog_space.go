@@ -6,7 +6,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image/seed"
@@ -45,9 +44,9 @@ func CheckRecordSize(w catalog.Write) error {
 func DefinitionBytes(st *catalog.State) uint64 {
 	return cloudInitBytes(st) +
 		sumRecords(&st.Machines, machineBytes) +
-		sumRecords(&st.Apps, func(app *argonv1.App) int { return appBytes(st, app) }) +
+		sumRecords(&st.Apps, func(app *catalogv1.App) int { return appBytes(st, app) }) +
 		sumRecords(&st.Volumes, volumeBytes) +
-		sumRecords(&st.Checkpoints, func(c *argonv1.Checkpoint) int { return recordBytes(c, c.GetMachine()) }) +
+		sumRecords(&st.Checkpoints, func(c *catalogv1.Checkpoint) int { return recordBytes(c, c.GetMachine()) }) +
 		sumRecords(&st.Images, imageBytes) +
 		sumRecords(&st.Secrets, func(s *catalogv1.Secret) int { return recordOverhead + proto.Size(s) }) +
 		sumRecords(&st.Networks, func(n *catalogv1.Network) int { return recordBytes(n, n.GetSpec()) }) +
@@ -74,7 +73,7 @@ func labelBytes(labels map[string]string) (total int) {
 }
 
 // machineBytes includes the copies of the machine in its scheduled checkpoints.
-func machineBytes(m *argonv1.Machine) int {
+func machineBytes(m *catalogv1.Machine) int {
 	if m.GetInstanceOf() != nil {
 		return 0 // See appBytes.
 	}
@@ -86,7 +85,7 @@ func machineBytes(m *argonv1.Machine) int {
 }
 
 // appBytes includes the app's instances. Each instance has a copy of the template and may have volumes.
-func appBytes(st *catalog.State, app *argonv1.App) int {
+func appBytes(st *catalog.State, app *catalogv1.App) int {
 	size := recordBytes(app, app.GetSpec())
 	for _, r := range app.GetHistory() { // A rollback can restore an earlier template.
 		size = max(size, recordBytes(app, r.GetSpec()))
@@ -100,7 +99,7 @@ func appBytes(st *catalog.State, app *argonv1.App) int {
 	return (1+len(app.GetHistory()))*size + int(instances)*(size+len(app.GetSpec().GetVolumes())*recordOverhead)
 }
 
-func volumeBytes(v *argonv1.Volume) int {
+func volumeBytes(v *catalogv1.Volume) int {
 	const snapshotOverhead = 256
 	size := recordBytes(v, v.GetStorage())
 	for _, s := range v.GetSnapshots() {
@@ -111,8 +110,8 @@ func volumeBytes(v *argonv1.Volume) int {
 	return size
 }
 
-func imageBytes(i *argonv1.Image) int {
-	return recordBytes(i, &argonv1.Image{Source: i.GetSource(), Tags: i.GetTags(), Config: i.GetConfig()})
+func imageBytes(i *catalogv1.Image) int {
+	return recordBytes(i, &catalogv1.Image{Source: i.GetSource(), Tags: i.GetTags(), Config: i.GetConfig()})
 }
 
 // cloudInitBytes counts each distinct cloud-init document with its maximum size, because a record holds

@@ -14,9 +14,9 @@ func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
 	meta := &argonv1.Meta{Name: "a", Labels: map[string]string{"a": strings.Repeat("x", 1000)}}
 	sizes := map[string]uint64{}
 	for _, r := range []catalog.Record{
-		&argonv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
-		&argonv1.App{Meta: meta}, &argonv1.Volume{Meta: meta}, &argonv1.Checkpoint{Meta: meta},
-		&argonv1.Image{Meta: meta}, &catalogv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
+		&catalogv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
+		&catalogv1.App{Meta: meta}, &catalogv1.Volume{Meta: meta}, &catalogv1.Checkpoint{Meta: meta},
+		&catalogv1.Image{Meta: meta}, &catalogv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
 		&catalogv1.FloatingIP{Meta: meta}, &catalogv1.FirewallRule{Meta: meta},
 	} {
 		st, writes := new(catalog.Txn).Create(r).Preview(catalog.NewState())

@@ -28,9 +28,9 @@ type Need struct {
 // SpecOf returns the spec of a machine or the instance template of an app, and nil for other records.
 func SpecOf(r catalog.Record) *argonv1.MachineSpec {
 	switch r := r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		return r.GetSpec()
-	case *argonv1.App:
+	case *catalogv1.App:
 		return r.GetSpec().GetTemplate()
 	}
 	return nil
@@ -44,7 +44,7 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		needs = append(needs, portNeeds(r.(record.Workload), p)...)
 	}
 	needs = append(needs, containerNeeds(spec.GetContainer())...)
-	m, _ := r.(*argonv1.Machine)
+	m, _ := r.(*catalogv1.Machine)
 	if m == nil || record.IsContainer(m) {
 		if len(spec.GetShares()) > 0 {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
@@ -150,7 +150,7 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 				return "a firewall rule of a shared network"
 			}
 		}
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		if HoldsMessages(st, r) || HoldsMessages(st, st.Volumes.Get(r.GetBase().GetVolumeId())) {
 			return "the volume of a message bus"
 		}
@@ -167,7 +167,7 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 }
 
 // HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
-func HoldsMessages(st *catalog.State, v *argonv1.Volume) bool {
+func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
 	if v.GetMeta().GetLabels()[labelMessages] != "" {
 		return true
 	}
@@ -182,7 +182,7 @@ func HoldsMessages(st *catalog.State, v *argonv1.Volume) bool {
 const labelMessages = "bus-data"
 
 // MarkMessages records that a volume holds the messages of all projects, even while no bus uses it.
-func MarkMessages(v *argonv1.Volume) {
+func MarkMessages(v *catalogv1.Volume) {
 	labels := map[string]string{labelMessages: "true"}
 	maps.Copy(labels, v.GetMeta().GetLabels())
 	v.Meta.Labels = labels
@@ -208,7 +208,7 @@ func RequiredGrants[T Grantee](st *catalog.State, old, g T, admin bool) (grants 
 }
 
 // CheckRequiredGrants returns an error if an app's project has lost a grant that the app requires.
-func CheckRequiredGrants(st *catalog.State, app *argonv1.App) error {
+func CheckRequiredGrants(st *catalog.State, app *catalogv1.App) error {
 	project := app.GetMeta().GetProject()
 	for _, feature := range app.GetRequiredGrants() {
 		if !record.HasHostAccess(st.ProjectByKey(project), feature) {

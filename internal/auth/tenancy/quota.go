@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,18 +32,18 @@ func (u Usage) Proto() *argonv1.Quota {
 // instances and volumes that its specification calls for, because the controller creates them
 // without checking the quota. The cost is linear in the size of the project.
 func UsageOf(st *catalog.State) Usage {
-	return usageOf(st, func(app *argonv1.App) (uint64, uint64) { return instanceCounts(st, app.GetSpec()) })
+	return usageOf(st, func(app *catalogv1.App) (uint64, uint64) { return instanceCounts(st, app.GetSpec()) })
 }
 
 // CheckInstanceQuota returns an error if the quota cannot cover another instance of an app that runs on every
 // server. Admission has counted only the servers that existed at that time.
-func CheckInstanceQuota(st *catalog.State, g *argonv1.App) error {
+func CheckInstanceQuota(st *catalog.State, g *catalogv1.App) error {
 	quota := st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
 	if quota == nil || !g.GetSpec().GetEverywhere() {
 		return nil
 	}
 	usageWith := func(added uint64) Usage {
-		return usageOf(st.InProjectOf(g), func(app *argonv1.App) (uint64, uint64) {
+		return usageOf(st.InProjectOf(g), func(app *catalogv1.App) (uint64, uint64) {
 			if !app.GetSpec().GetEverywhere() {
 				return instanceCounts(st, app.GetSpec())
 			}
@@ -57,7 +58,7 @@ func CheckInstanceQuota(st *catalog.State, g *argonv1.App) error {
 	return err
 }
 
-func usageOf(st *catalog.State, instances func(*argonv1.App) (total, concurrent uint64)) (u Usage) {
+func usageOf(st *catalog.State, instances func(*catalogv1.App) (total, concurrent uint64)) (u Usage) {
 	for m := range st.Machines.InProject() {
 		if m.GetInstanceOf() == nil {
 			u.addMachine(st, m)
@@ -93,7 +94,7 @@ func (u *Usage) addStorage(size, n uint64) {
 	}
 }
 
-func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
+func (u *Usage) addMachine(st *catalog.State, m *catalogv1.Machine) {
 	// A running machine keeps its hardware until it restarts, even if its specification has shrunk.
 	spec, active := m.GetSpec(), m.GetAssignment().GetActiveHardware()
 	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
@@ -104,7 +105,7 @@ func (u *Usage) addMachine(st *catalog.State, m *argonv1.Machine) {
 
 // reserveCheckpoints adds the storage that the controller and the agents will allocate for a machine's checkpoints
 // without checking the quota.
-func (u *Usage) reserveCheckpoints(st *catalog.State, m *argonv1.Machine) {
+func (u *Usage) reserveCheckpoints(st *catalog.State, m *catalogv1.Machine) {
 	var future, withoutSnapshots uint64
 	if m.GetSpec().GetCheckpointInterval().AsDuration() > 0 {
 		future = uint64(max(1, m.GetSpec().GetCheckpointsKept())) + 1 // The oldest goes once the next is ready.
@@ -126,7 +127,7 @@ func (u *Usage) reserveCheckpoints(st *catalog.State, m *argonv1.Machine) {
 	}
 }
 
-func (u *Usage) addApp(st *catalog.State, app *argonv1.App, total, concurrent uint64) {
+func (u *Usage) addApp(st *catalog.State, app *catalogv1.App, total, concurrent uint64) {
 	u.CPUs += peak(st, app, concurrent, func(s *argonv1.MachineSpec) uint64 { return uint64(max(1, s.GetCpus())) })
 	u.MemoryBytes += peak(st, app, concurrent, (*argonv1.MachineSpec).GetMemoryBytes)
 	u.IPs += peak(st, app, total, func(s *argonv1.MachineSpec) uint64 { return bridgedNICs(st, s) })
@@ -156,7 +157,7 @@ func (u *Usage) addApp(st *catalog.State, app *argonv1.App, total, concurrent ui
 
 // peak returns the largest amount of a resource that an app's instances can hold until its update is complete.
 // An update can stall at any point, so each instance counts with the larger of its old and its new size.
-func peak(st *catalog.State, app *argonv1.App, concurrent uint64, amount func(*argonv1.MachineSpec) uint64) uint64 {
+func peak(st *catalog.State, app *catalogv1.App, concurrent uint64, amount func(*argonv1.MachineSpec) uint64) uint64 {
 	each := amount(app.GetSpec().GetTemplate())
 	current, planned := uint64(0), concurrent*each
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
@@ -176,7 +177,7 @@ func peak(st *catalog.State, app *argonv1.App, concurrent uint64, amount func(*a
 }
 
 // isSurge reports whether an instance is the additional one of a start-first update.
-func isSurge(app *argonv1.App, m *argonv1.Machine) bool {
+func isSurge(app *catalogv1.App, m *catalogv1.Machine) bool {
 	s, of := app.GetSpec(), m.GetInstanceOf()
 	return app.GetUpdating() && of.GetNumber() == appplan.SurgeNumber(s) && of.GetRevision() == app.GetRevision() &&
 		appplan.StartsFirst(s)

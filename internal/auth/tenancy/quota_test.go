@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,13 +32,13 @@ func TestUsageCoversTheWholeUpdate(t *testing.T) {
 		}
 		tt.spec.Template = &argonv1.MachineSpec{Cpus: 1}
 		tt.spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10}}
-		st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: tt.spec})
-		st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-1"}, SizeBytes: 10})
-		st.Machines.Put("M", &argonv1.Machine{
+		st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: tt.spec})
+		st.Volumes.Put("V", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-1"}, SizeBytes: 10})
+		st.Machines.Put("M", &catalogv1.Machine{
 			Meta:       &argonv1.Meta{Id: "M", Name: "a-1"},
 			Spec:       &argonv1.MachineSpec{Cpus: 4, Container: &argonv1.Container{WritableLayerBytes: 1}},
-			InstanceOf: &argonv1.InstanceOf{AppId: "A", Number: 1}, Assignment: &argonv1.Assignment{ServerId: "S"},
-			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+			InstanceOf: &argonv1.InstanceOf{AppId: "A", Number: 1}, Assignment: &catalogv1.Assignment{ServerId: "S"},
+			Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
 		})
 		if got := UsageOf(st); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
@@ -48,21 +49,21 @@ func TestUsageCoversTheWholeUpdate(t *testing.T) {
 // Usage must not grow when the agent or the controller carries out what admission has allowed.
 func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
 	st := catalog.NewState()
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "m"}, Spec: &argonv1.MachineSpec{
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "m"}, Spec: &argonv1.MachineSpec{
 		VolumeIds: []string{"V"}, CheckpointInterval: durationpb.New(time.Hour), CheckpointsKept: 1,
 	}}
-	disk := &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "v"}, SizeBytes: 10}
+	disk := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "v"}, SizeBytes: 10}
 	st.Machines.Put("M", m)
 	st.Volumes.Put("V", disk)
 	want := UsageOf(st)
 	for _, id := range []string{"kept", "next"} {
-		c := &argonv1.Checkpoint{
+		c := &catalogv1.Checkpoint{
 			Meta: &argonv1.Meta{Id: id, Name: id}, MachineId: "M", MemoryVolumeId: id,
 			Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED,
 			State:   argonv1.CheckpointState_CHECKPOINT_STATE_TAKING,
 		}
 		st.Checkpoints.Put(id, c)
-		st.Volumes.Put(id, &argonv1.Volume{Meta: c.GetMeta(), SizeBytes: workload.MemoryVolumeBytes(m)})
+		st.Volumes.Put(id, &catalogv1.Volume{Meta: c.GetMeta(), SizeBytes: workload.MemoryVolumeBytes(m)})
 		requested := UsageOf(st)
 		c.Snapshots, disk.Snapshots = map[string]uint32{"V": 1}, append(disk.Snapshots, &argonv1.Snapshot{})
 		if taken := UsageOf(st); requested != want || taken != want {
@@ -75,12 +76,12 @@ func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
 func TestReturningServerReusesVolumes(t *testing.T) {
 	st, s := catalog.NewState(), &argonv1.Server{Meta: &argonv1.Meta{Id: "S"}, Roles: record.AllRoles()}
 	record.SetCapability(s, record.CapContainers, true)
-	app := &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: &argonv1.AppSpec{
+	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: &argonv1.AppSpec{
 		Everywhere: true, Volumes: []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10}},
 	}}
 	st.Servers.Put("S", s)
 	st.Apps.Put("A", app)
-	st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-3"}, SizeBytes: 10})
+	st.Volumes.Put("V", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data-3"}, SizeBytes: 10})
 	for _, s.Drain = range []*argonv1.Drain{{}, nil} {
 		if got := UsageOf(st).StorageBytes; got != 10 {
 			t.Errorf("drained = %v: got %d bytes, want 10", s.GetDrain() != nil, got)

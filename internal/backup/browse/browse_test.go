@@ -84,7 +84,7 @@ func backUp(t *testing.T, kind, script string, volumes ...*argonv1.AppVolume) fi
 		f.check(errors.Join(err, file.Close()))
 		f.backup.Items = append(f.backup.Items, item)
 	}
-	f.check(w.Commit(t.Context(), f.backup, &catalogv1.BackupDefinition{App: &argonv1.App{Spec: &argonv1.AppSpec{Volumes: volumes}}}))
+	f.check(w.Commit(t.Context(), f.backup, &catalogv1.BackupDefinition{App: &catalogv1.App{Spec: &argonv1.AppSpec{Volumes: volumes}}}))
 	return f
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/fsreader"
 	"github.com/argon-cluster/argon/internal/backup/repo"
@@ -27,7 +28,7 @@ type disk struct {
 
 // discover finds the file systems in a backup.
 func (b *browser) discover(ctx context.Context, r *repo.Repository, backup *argonv1.Backup) error {
-	var app *argonv1.App
+	var app *catalogv1.App
 	if backup.GetSubject().GetKind() == "app" {
 		definition, err := r.Definition(ctx, backup)
 		if app = definition.GetApp(); err != nil {
@@ -86,7 +87,7 @@ func probeItem(item *argonv1.BackupItem, d disk) (func() (fsreader.FS, error), e
 }
 
 // appMounts returns where an app's containers see a volume. app may be nil.
-func appMounts(app *argonv1.App, volume string) (mounts []mount) {
+func appMounts(app *catalogv1.App, volume string) (mounts []mount) {
 	for _, v := range app.GetSpec().GetVolumes() {
 		if ok, _ := path.Match(strings.ReplaceAll(v.GetName(), "{instance}", "[0-9]*"), volume); ok {
 			mounts = append(mounts, mount{v.GetPath(), v.GetSubPath()})

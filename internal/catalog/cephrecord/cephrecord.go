@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -35,7 +36,7 @@ const (
 func OSDName(d *argonv1.CephDisk) string { return fmt.Sprintf("osd.%d", d.GetOsd()) }
 
 // OSDsOn returns a store's disks on a server.
-func OSDsOn(s *argonv1.Store, serverID string) (disks []*argonv1.CephDisk) {
+func OSDsOn(s *catalogv1.Store, serverID string) (disks []*argonv1.CephDisk) {
 	for _, d := range s.GetDeployment().GetDisks() {
 		if d.GetServerId() == serverID {
 			disks = append(disks, d)
@@ -45,7 +46,7 @@ func OSDsOn(s *argonv1.Store, serverID string) (disks []*argonv1.CephDisk) {
 }
 
 // MonitorOn returns a store's monitor on a server, or nil.
-func MonitorOn(s *argonv1.Store, serverID string) *argonv1.CephMonitor {
+func MonitorOn(s *catalogv1.Store, serverID string) *argonv1.CephMonitor {
 	for _, m := range s.GetDeployment().GetMonitors() {
 		if m.GetServerId() == serverID {
 			return m
@@ -55,7 +56,7 @@ func MonitorOn(s *argonv1.Store, serverID string) *argonv1.CephMonitor {
 }
 
 // RunsCeph reports whether a server has any of a store's daemons.
-func RunsCeph(s *argonv1.Store, serverID string) bool {
+func RunsCeph(s *catalogv1.Store, serverID string) bool {
 	return MonitorOn(s, serverID) != nil || len(OSDsOn(s, serverID)) > 0
 }
 
@@ -71,7 +72,7 @@ func DropCephServers(d *argonv1.CephDeployment, drop func(serverID string) bool)
 
 // DeployedStore returns the store whose daemons run on the cluster's servers, or nil. There is at
 // most one, because monitors have fixed ports.
-func DeployedStore(st *catalog.State) *argonv1.Store {
+func DeployedStore(st *catalog.State) *catalogv1.Store {
 	for s := range st.Stores.Values() {
 		if s.GetDeployment() != nil {
 			return s
@@ -95,7 +96,7 @@ func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
 }
 
 // StoreWithKey returns the store whose CephX key is in the named secret, or nil.
-func StoreWithKey(st *catalog.State, secret string) *argonv1.Store {
+func StoreWithKey(st *catalog.State, secret string) *catalogv1.Store {
 	for s := range st.Stores.Values() {
 		if s.GetCeph().GetKeySecret() == secret && st.Project() == "" { // Store keys are in the default project.
 			return s
@@ -106,8 +107,8 @@ func StoreWithKey(st *catalog.State, secret string) *argonv1.Store {
 
 // ChangeStore applies change to the current record of a store, and returns the result. It writes the
 // record only if it differs, because every server receives it. change may be called more than once.
-func ChangeStore(ctx context.Context, s *catalog.Store, id string, change func(*argonv1.Store)) (*argonv1.Store, error) {
-	return s.Stores.Update(ctx, id, func(next *argonv1.Store) error {
+func ChangeStore(ctx context.Context, s *catalog.Store, id string, change func(*catalogv1.Store)) (*catalogv1.Store, error) {
+	return s.Stores.Update(ctx, id, func(next *catalogv1.Store) error {
 		old := proto.CloneOf(next)
 		if change(next); proto.Equal(old, next) {
 			return catalog.ErrUnchanged

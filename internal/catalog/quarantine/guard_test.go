@@ -30,7 +30,7 @@ type fixture struct {
 func newFixture() *fixture {
 	f, st := &fixture{}, catalog.NewState()
 	st.Cluster = &argonv1.Cluster{}
-	st.Apps.Put(web.ID, &argonv1.App{Meta: &argonv1.Meta{Id: web.ID, Name: web.ID}})
+	st.Apps.Put(web.ID, &catalogv1.App{Meta: &argonv1.Meta{Id: web.ID, Name: web.ID}})
 	f.st.Store(st)
 	return f
 }
@@ -104,14 +104,14 @@ func TestLoopIsRestarted(t *testing.T) {
 
 func TestStall(t *testing.T) {
 	for name, tc := range map[string]struct {
-		change *argonv1.App
+		change *catalogv1.App
 		wait   time.Duration
 		want   Outcome
 	}{
-		"status changed": {change: &argonv1.App{Meta: &argonv1.Meta{Revision: 9}}, wait: 30 * time.Minute, want: Skipped},
+		"status changed": {change: &catalogv1.App{Meta: &argonv1.Meta{Revision: 9}}, wait: 30 * time.Minute, want: Skipped},
 		"backoff passed": {wait: time.Hour},
-		"user changed":   {change: &argonv1.App{Meta: &argonv1.Meta{LastChange: &argonv1.Change{FromRevision: 9}}}},
-		"user removed":   {change: &argonv1.App{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED}},
+		"user changed":   {change: &catalogv1.App{Meta: &argonv1.Meta{LastChange: &argonv1.Change{FromRevision: 9}}}},
+		"user removed":   {change: &catalogv1.App{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -157,7 +157,7 @@ func TestRepeatedStallsQuarantineTheProject(t *testing.T) {
 		f.st.Load().Projects.Put("P", &catalogv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "shop"}})
 		for i := range 2 * maxProjectStalls {
 			app := catalog.Ref{Kind: catalog.KindApp, ID: fmt.Sprint(i)}
-			f.st.Load().Apps.Put(app.ID, &argonv1.App{Meta: &argonv1.Meta{Id: app.ID, Project: "shop"}})
+			f.st.Load().Apps.Put(app.ID, &catalogv1.App{Meta: &argonv1.Meta{Id: app.ID, Project: "shop"}})
 			if f.lead(t, func(g *Guard) { g.Do(f.st.Load(), app, func() { <-t.Context().Done() }) }) != nil {
 				stalls++
 			}

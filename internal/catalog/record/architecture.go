@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -59,7 +60,7 @@ func ComputeArchitectures(servers iter.Seq[*argonv1.Server]) (list []argonv1.Arc
 }
 
 // BootImages returns the names of the images that a machine needs for direct kernel boot.
-func BootImages(m *argonv1.Machine) (names []string) {
+func BootImages(m *catalogv1.Machine) (names []string) {
 	boot := m.GetSpec().GetDirectBoot()
 	for _, name := range []string{boot.GetKernel(), boot.GetInitrd()} {
 		if name != "" {
@@ -71,7 +72,7 @@ func BootImages(m *argonv1.Machine) (names []string) {
 
 // AppArchitectures returns the architectures on which an app image runs, or nil if i is nil. An image
 // from before architectures were recorded is for x86-64.
-func AppArchitectures(i *argonv1.Image) []argonv1.Architecture {
+func AppArchitectures(i *catalogv1.Image) []argonv1.Architecture {
 	if i != nil && len(i.GetArchitectures()) == 0 {
 		return []argonv1.Architecture{X86}
 	}

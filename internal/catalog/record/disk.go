@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -135,7 +136,7 @@ func OnBadDisk(s *argonv1.Server, r *argonv1.Replica) bool { return !onMatchingD
 
 // Misplaced reports whether a replica must leave its disk because the disk is bad, being evacuated
 // or of the wrong class, or because its server s lacks a required label.
-func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
+func Misplaced(s *argonv1.Server, v *catalogv1.Volume, r *argonv1.Replica) bool {
 	if OnlyInParent(v) {
 		return OnBadDisk(s, r)
 	}
@@ -143,14 +144,14 @@ func Misplaced(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
 }
 
 // MayStay reports whether a replica's location satisfies its volume's storage requirements.
-func MayStay(s *argonv1.Server, v *argonv1.Volume, r *argonv1.Replica) bool {
+func MayStay(s *argonv1.Server, v *catalogv1.Volume, r *argonv1.Replica) bool {
 	return MayHold(s, v.GetStorage()) && onMatchingDisk(s, r, func(d *argonv1.Disk) bool { return AcceptsReplicas(d, v.GetStorage()) })
 }
 
 // OnlyInParent reports whether a volume is a clone that has no replica yet. Such a clone's first
 // replicas can be created only on disks that hold its base snapshot, regardless of the clone's
 // storage requirements.
-func OnlyInParent(v *argonv1.Volume) bool {
+func OnlyInParent(v *catalogv1.Volume) bool {
 	return v.GetEpoch() == 0 && v.GetBase().GetVolumeId() != "" && !AnyInSync(v)
 }
 

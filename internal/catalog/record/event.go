@@ -3,23 +3,24 @@ package record
 import (
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // MachineEvent returns an event about a machine. reason is a stable identifier, and message is for
 // humans. The word "machine" in the reason is replaced with the record's [Noun].
-func MachineEvent(m *argonv1.Machine, severity argonv1.Severity, reason, message string) *argonv1.Event {
+func MachineEvent(m *catalogv1.Machine, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return event(Noun(m), m.GetMeta(), severity, strings.Replace(reason, "machine-", Noun(m)+"-", 1), message)
 }
 
 // AppEvent returns an event about an app. For a share, "app-" in the reason is replaced with
 // "share-".
-func AppEvent(app *argonv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
+func AppEvent(app *catalogv1.App, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return event(AppNoun(app), app.GetMeta(), severity, strings.Replace(reason, "app-", AppNoun(app)+"-", 1), message)
 }
 
 // VolumeEvent returns an event about a volume.
-func VolumeEvent(v *argonv1.Volume, severity argonv1.Severity, reason, message string) *argonv1.Event {
+func VolumeEvent(v *catalogv1.Volume, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return event("volume", v.GetMeta(), severity, reason, message)
 }
 
@@ -29,7 +30,7 @@ func ServerEvent(s *argonv1.Server, severity argonv1.Severity, reason, message s
 }
 
 // ImageEvent returns an event about an image.
-func ImageEvent(i *argonv1.Image, severity argonv1.Severity, reason, message string) *argonv1.Event {
+func ImageEvent(i *catalogv1.Image, severity argonv1.Severity, reason, message string) *argonv1.Event {
 	return event("image", i.GetMeta(), severity, reason, message)
 }
 

@@ -20,7 +20,7 @@ func Sides(s *argonv1.FirewallRuleSpec) (machines, others []*argonv1.FirewallPee
 
 // MatchesPeers reports whether a machine matches a firewall rule's list of sources or destinations.
 // An empty list matches every machine.
-func MatchesPeers(side []*argonv1.FirewallPeer, m *argonv1.Machine) bool {
+func MatchesPeers(side []*argonv1.FirewallPeer, m *catalogv1.Machine) bool {
 	return len(side) == 0 || slices.ContainsFunc(side, func(p *argonv1.FirewallPeer) bool {
 		if p.GetLabel() == "" {
 			return p.GetMachineId() != "" && p.GetMachineId() == m.GetMeta().GetId()

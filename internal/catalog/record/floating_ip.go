@@ -11,7 +11,7 @@ import (
 // FloatingIPBackend returns the interface and private address to which a floating IP is forwarded.
 // That address is the machine's first one in the same address family as the floating IP. The
 // interface is nil if there is no such address, as in networks without address management.
-func FloatingIPBackend(outside netip.Addr, m *argonv1.Machine) (*argonv1.NetworkInterface, netip.Addr) {
+func FloatingIPBackend(outside netip.Addr, m *catalogv1.Machine) (*argonv1.NetworkInterface, netip.Addr) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		for _, text := range i.GetAddresses() {
 			if own, err := netip.ParseAddr(text); err == nil && own.Is4() == outside.Is4() {

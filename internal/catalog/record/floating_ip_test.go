@@ -4,12 +4,13 @@ import (
 	"net/netip"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // A floating IP is forwarded to the machine's first address of the same family.
 func TestFloatingIPBackend(t *testing.T) {
-	m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{
+	m := &catalogv1.Machine{Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{
 		{Mac: "no network"},
 		{Mac: "outside", NetworkId: "office"},
 		{Mac: "first", NetworkId: "shop", Addresses: []string{"fd00::2", "10.1.0.2"}},
@@ -20,7 +21,7 @@ func TestFloatingIPBackend(t *testing.T) {
 			t.Errorf("%s is forwarded to %s on interface %s, want %s", outside, own, i.GetMac(), want)
 		}
 	}
-	if i, own := FloatingIPBackend(netip.MustParseAddr("192.0.2.50"), &argonv1.Machine{}); i != nil || own.IsValid() {
+	if i, own := FloatingIPBackend(netip.MustParseAddr("192.0.2.50"), &catalogv1.Machine{}); i != nil || own.IsValid() {
 		t.Errorf("machine without addresses has backend %s", own)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -31,13 +32,13 @@ func RevisionFits(h *argonv1.Hardware, s *argonv1.Server) error {
 }
 
 // SystemUUID returns a machine's SMBIOS system UUID, in lower case.
-func SystemUUID(m *argonv1.Machine) string {
+func SystemUUID(m *catalogv1.Machine) string {
 	return cmp.Or(strings.ToLower(m.GetSpec().GetSystemUuid()),
 		uuid.NewSHA1(uuid.NameSpaceURL, []byte("argon:"+OriginalID(m))).String())
 }
 
 // HardwareOf returns the hardware that a machine's guest would have if it were started now.
-func HardwareOf(m *argonv1.Machine) *argonv1.Hardware {
+func HardwareOf(m *catalogv1.Machine) *argonv1.Hardware {
 	s := m.GetSpec()
 	h := &argonv1.Hardware{
 		Cpus: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), Seed: s.GetCloudInit() != nil,
@@ -58,7 +59,7 @@ const memoryStep = 4 << 20
 // Resized returns the vCPU count and memory size that a running guest should have. These are the
 // values in the machine's spec if hot-plugging can reach them. Otherwise they are the guest's
 // current values. vCPUs can be added but not removed (decision 64).
-func Resized(m *argonv1.Machine) (cpus uint32, memoryBytes uint64) {
+func Resized(m *catalogv1.Machine) (cpus uint32, memoryBytes uint64) {
 	h, cpus, memoryBytes := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetCpus(), m.GetSpec().GetMemoryBytes()
 	if h == nil {
 		return cpus, memoryBytes
@@ -80,7 +81,7 @@ func sequentialDevices(ids []string) []*argonv1.Device {
 	return list
 }
 
-func macs(m *argonv1.Machine) []string {
+func macs(m *catalogv1.Machine) []string {
 	var list []string
 	for _, n := range m.GetSpec().GetNetworks() {
 		list = append(list, n.GetMac())
@@ -89,14 +90,14 @@ func macs(m *argonv1.Machine) []string {
 }
 
 // DesiredDisks returns the volumes that a machine should have, excluding those being detached.
-func DesiredDisks(m *argonv1.Machine) []string {
+func DesiredDisks(m *catalogv1.Machine) []string {
 	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool {
 		return slices.Contains(m.GetRun().GetDetaching(), id)
 	})
 }
 
 // EffectiveHardware returns the recorded hardware of a machine's guest. The caller owns the result.
-func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
+func EffectiveHardware(m *catalogv1.Machine) *argonv1.Hardware {
 	h := proto.CloneOf(m.GetAssignment().GetActiveHardware())
 	if h == nil {
 		h = HardwareOf(m)
@@ -110,7 +111,7 @@ func EffectiveHardware(m *argonv1.Machine) *argonv1.Hardware {
 // AsStarted returns a machine record that describes the guest as it is currently running. The
 // record omits spec changes that are in progress or that await a restart. This matters for a new
 // guest that takes over this guest's memory, because both guests must have the same hardware.
-func AsStarted(m *argonv1.Machine) *argonv1.Machine {
+func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
 	}
@@ -139,7 +140,7 @@ func AsStarted(m *argonv1.Machine) *argonv1.Machine {
 
 // HardwareAt returns the hardware that m's guest has when it resumes from checkpoint c. The
 // checkpoint belongs to m, or to the machine from which m was cloned.
-func HardwareAt(m *argonv1.Machine, c *argonv1.Checkpoint) *argonv1.Hardware {
+func HardwareAt(m *catalogv1.Machine, c *catalogv1.Checkpoint) *argonv1.Hardware {
 	h := EffectiveHardware(c.GetMachine())
 	if c.GetMachineId() == m.GetMeta().GetId() {
 		return h
@@ -173,7 +174,7 @@ func (c Change) None() bool {
 }
 
 // PendingChange returns the difference between a guest's hardware and its machine's spec.
-func PendingChange(m *argonv1.Machine) Change {
+func PendingChange(m *catalogv1.Machine) Change {
 	h := EffectiveHardware(m)
 	disks, nics := deviceIDs(h.GetDisks()), deviceIDs(h.GetNetworks())
 	c := Change{Attach: without(DesiredDisks(m), disks), Detach: slices.Clone(m.GetRun().GetDetaching())}
@@ -187,7 +188,7 @@ func PendingChange(m *argonv1.Machine) Change {
 
 // EndDetaching completes any pending disk detachments by removing those disks from the machine's
 // record. It is for a machine whose guest no longer exists.
-func EndDetaching(m *argonv1.Machine) {
+func EndDetaching(m *catalogv1.Machine) {
 	m.Spec.VolumeIds, m.Run.Detaching = DesiredDisks(m), nil
 }
 

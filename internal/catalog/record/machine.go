@@ -3,6 +3,7 @@ package record
 import (
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -13,11 +14,11 @@ const (
 )
 
 // IsContainer reports whether a workload is a container rather than a virtual machine.
-func IsContainer(m *argonv1.Machine) bool { return m.GetKind() == KindContainer }
+func IsContainer(m *catalogv1.Machine) bool { return m.GetKind() == KindContainer }
 
 // Noun returns the user-facing noun for a machine record: "machine", "instance" for an app
 // instance, or "share" for a file server.
-func Noun(m *argonv1.Machine) string {
+func Noun(m *catalogv1.Machine) string {
 	if IsFileServer(m.GetSpec()) {
 		return "share"
 	}
@@ -29,26 +30,26 @@ func Noun(m *argonv1.Machine) string {
 
 // observedNow reports whether a machine's status describes its current assignment rather than an
 // earlier one.
-func observedNow(m *argonv1.Machine) bool {
+func observedNow(m *catalogv1.Machine) bool {
 	return m.GetStatus().GetEpoch() == m.GetAssignment().GetEpoch()
 }
 
 // Running reports whether a machine's assigned server reports it as running.
-func Running(m *argonv1.Machine) bool {
+func Running(m *catalogv1.Machine) bool {
 	return m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_RUNNING && observedNow(m)
 }
 
 // PausedByRequest reports whether a machine's server reports it as paused, and a user asked for that.
-func PausedByRequest(m *argonv1.Machine) bool {
+func PausedByRequest(m *catalogv1.Machine) bool {
 	return m.GetRun().GetPaused() && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_PAUSED && observedNow(m)
 }
 
 // Started reports whether a machine is running, or has been paused by a user since its start.
-func Started(m *argonv1.Machine) bool { return Running(m) || PausedByRequest(m) }
+func Started(m *catalogv1.Machine) bool { return Running(m) || PausedByRequest(m) }
 
 // Healthy reports whether an instance is running, passes any health check, and is not leaving its
 // server.
-func Healthy(m *argonv1.Machine) bool {
+func Healthy(m *catalogv1.Machine) bool {
 	return Running(m) && !m.GetStatus().GetUnhealthy() && !Leaving(m.GetAssignment())
 }
 
@@ -64,11 +65,11 @@ func GuestIn(s argonv1.MachineState) bool {
 }
 
 // HasGuest reports whether a machine has a guest on its assigned server, even a paused one.
-func HasGuest(m *argonv1.Machine) bool { return GuestIn(m.GetStatus().GetState()) && observedNow(m) }
+func HasGuest(m *catalogv1.Machine) bool { return GuestIn(m.GetStatus().GetState()) && observedNow(m) }
 
 // ReportedStatus returns a machine's status without the pending state that the controller set when
 // the machine's server was lost. The caller must not modify the result.
-func ReportedStatus(m *argonv1.Machine) *argonv1.MachineStatus {
+func ReportedStatus(m *catalogv1.Machine) *catalogv1.MachineStatus {
 	before := m.GetStatus().GetBeforeLoss()
 	if before == nil {
 		return m.GetStatus()
@@ -80,7 +81,7 @@ func ReportedStatus(m *argonv1.Machine) *argonv1.MachineStatus {
 
 // Arrived reports whether a machine has finished starting on its assigned server: it has a running
 // or paused guest, or it failed to start.
-func Arrived(m *argonv1.Machine) bool {
+func Arrived(m *catalogv1.Machine) bool {
 	switch m.GetStatus().GetState() {
 	case argonv1.MachineState_MACHINE_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_PAUSED, argonv1.MachineState_MACHINE_STATE_FAILED:
 		return observedNow(m)
@@ -91,7 +92,7 @@ func Arrived(m *argonv1.Machine) bool {
 // AtRest reports whether no part of a machine is running. That is true if the machine is
 // unassigned, or if its server reports it as stopped under the current assignment. A report of
 // "suspended" also counts if the machine's desired state is suspended.
-func AtRest(m *argonv1.Machine) bool {
+func AtRest(m *catalogv1.Machine) bool {
 	if m.GetAssignment().GetServerId() == "" {
 		return true
 	}
@@ -104,36 +105,36 @@ func AtRest(m *argonv1.Machine) bool {
 
 // Stopped reports whether a stop is complete. A machine stays assigned for a moment after its server has reported
 // the stop, and the operations that need a stopped machine refuse it until then.
-func Stopped(m *argonv1.Machine) bool {
+func Stopped(m *catalogv1.Machine) bool {
 	unassigned := m.GetAssignment().GetServerId() == ""
 	return unassigned && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED
 }
 
 // Active reports whether a machine is running or about to run.
-func Active(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() != "" || ToRun(m) }
+func Active(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() != "" || ToRun(m) }
 
 // ToRun reports whether a machine's desired state is running. Such a machine may still have to stop
 // on its current server before it starts elsewhere; see ToRunHere.
-func ToRun(m *argonv1.Machine) bool {
+func ToRun(m *catalogv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 }
 
 // ToSuspend reports whether a machine's desired state is suspended, whether or not it has been
 // reached.
-func ToSuspend(m *argonv1.Machine) bool {
+func ToSuspend(m *catalogv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 }
 
 // KeepsMemory reports whether a machine will resume from saved memory. If so, its hardware must
 // stay consistent with that memory.
-func KeepsMemory(m *argonv1.Machine) bool { return ToSuspend(m) || m.GetRun().GetResume() != nil }
+func KeepsMemory(m *catalogv1.Machine) bool { return ToSuspend(m) || m.GetRun().GetResume() != nil }
 
 // ToRunHere reports whether a machine should be running on its assigned server. A machine that is
 // leaving must stop there first.
-func ToRunHere(m *argonv1.Machine) bool { return ToRun(m) && !Leaving(m.GetAssignment()) }
+func ToRunHere(m *catalogv1.Machine) bool { return ToRun(m) && !Leaving(m.GetAssignment()) }
 
 // DesiredHere returns a machine's desired state on its assigned server.
-func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
+func DesiredHere(m *catalogv1.Machine) argonv1.DesiredState {
 	if ToRun(m) && !ToRunHere(m) {
 		return argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
@@ -144,7 +145,7 @@ func DesiredHere(m *argonv1.Machine) argonv1.DesiredState {
 // normally returns the "fresh" argument, which must be an unused ID. It returns "" if the machine
 // had no generation ID when the checkpoint was taken, because the saved guest then has no
 // generation ID device.
-func NextGeneration(was *argonv1.Machine, fresh string) string {
+func NextGeneration(was *catalogv1.Machine, fresh string) string {
 	if was.GetRun().GetGenerationId() == "" {
 		return ""
 	}
@@ -152,7 +153,7 @@ func NextGeneration(was *argonv1.Machine, fresh string) string {
 }
 
 // Priority returns a machine's priority. Machines with higher values run first.
-func Priority(m *argonv1.Machine) int { return PriorityRank(m.GetSpec().GetPriority()) }
+func Priority(m *catalogv1.Machine) int { return PriorityRank(m.GetSpec().GetPriority()) }
 
 // PriorityRank converts a priority to a number that sorts in priority order. Normal priority is 0.
 func PriorityRank(p argonv1.Priority) int {

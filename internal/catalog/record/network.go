@@ -25,7 +25,7 @@ func Subnets(n *catalogv1.Network) (list []netip.Prefix) {
 }
 
 // InNetwork reports whether a machine is in any network.
-func InNetwork(m *argonv1.Machine) bool {
+func InNetwork(m *catalogv1.Machine) bool {
 	return slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool { return i.GetNetworkId() != "" })
 }
 

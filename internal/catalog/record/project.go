@@ -44,14 +44,14 @@ func Qualify(project, name string) string {
 func QualifiedName(r Named) string { return Qualify(r.GetMeta().GetProject(), r.GetMeta().GetName()) }
 
 // AffinityGroup returns the cluster-wide key of a machine's affinity group, or "" if it has none.
-func AffinityGroup(m *argonv1.Machine) string { return placementGroup(m, m.GetSpec().GetAffinity()) }
+func AffinityGroup(m *catalogv1.Machine) string { return placementGroup(m, m.GetSpec().GetAffinity()) }
 
 // AntiAffinityGroup is like AffinityGroup for the anti-affinity group.
-func AntiAffinityGroup(m *argonv1.Machine) string {
+func AntiAffinityGroup(m *catalogv1.Machine) string {
 	return placementGroup(m, m.GetSpec().GetAntiAffinity())
 }
 
-func placementGroup(m *argonv1.Machine, name string) string {
+func placementGroup(m *catalogv1.Machine, name string) string {
 	if name == "" {
 		return ""
 	}

@@ -1,6 +1,7 @@
 package record
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -16,11 +17,11 @@ func RBDReady(i *argonv1.RbdImage) bool {
 }
 
 // RBDImage returns the RBD image that holds a volume's data, or nil if there is none.
-func RBDImage(v *argonv1.Volume) *argonv1.RbdImage { return RBDImageIn(v, v.GetStoreName()) }
+func RBDImage(v *catalogv1.Volume) *argonv1.RbdImage { return RBDImageIn(v, v.GetStoreName()) }
 
 // RBDImageIn returns a volume's RBD image in the named store, or nil if there is none. It ignores
 // images that are being deleted.
-func RBDImageIn(v *argonv1.Volume, store string) *argonv1.RbdImage {
+func RBDImageIn(v *catalogv1.Volume, store string) *argonv1.RbdImage {
 	for _, i := range v.GetRbdImages() {
 		if i.GetStore() == store && i.GetState() != RBDRemoving {
 			return i
@@ -31,11 +32,11 @@ func RBDImageIn(v *argonv1.Volume, store string) *argonv1.RbdImage {
 
 // External reports whether a volume's data is in a Store rather than in replicas. Any replicas of
 // such a volume are the target of a move, or are being deleted.
-func External(v *argonv1.Volume) bool { return v.GetStoreName() != "" }
+func External(v *catalogv1.Volume) bool { return v.GetStoreName() != "" }
 
 // Unwritten reports whether nothing has been written to a volume's replicas yet, so that a new
 // replica is in sync without a resync.
-func Unwritten(v *argonv1.Volume) bool {
+func Unwritten(v *catalogv1.Volume) bool {
 	if External(v) {
 		return v.GetMove().GetAttempt() == 0
 	}
@@ -44,7 +45,7 @@ func Unwritten(v *argonv1.Volume) bool {
 
 // ReplicaBase returns the base from which a volume's replicas may be created. The target of a move
 // has none.
-func ReplicaBase(v *argonv1.Volume) *argonv1.Base {
+func ReplicaBase(v *catalogv1.Volume) *argonv1.Base {
 	if External(v) {
 		return nil
 	}

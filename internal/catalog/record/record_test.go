@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -19,15 +20,15 @@ func TestMachineStates(t *testing.T) {
 	got := map[string]string{}
 	for n := range argonv1.MachineState_name {
 		state := argonv1.MachineState(n)
-		m := &argonv1.Machine{
-			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
-			Assignment: &argonv1.Assignment{ServerId: "a", Epoch: 2}, Status: &argonv1.MachineStatus{State: state, ServerId: "a", Epoch: 2},
+		m := &catalogv1.Machine{
+			Run:        &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED},
+			Assignment: &catalogv1.Assignment{ServerId: "a", Epoch: 2}, Status: &catalogv1.MachineStatus{State: state, ServerId: "a", Epoch: 2},
 		}
 		meaning := func() string {
 			var is []string
 			for _, p := range []struct {
 				name  string
-				holds func(*argonv1.Machine) bool
+				holds func(*catalogv1.Machine) bool
 			}{{"guest", HasGuest}, {"running", Running}, {"arrived", Arrived}, {"rests", AtRest}} {
 				if p.holds(m) {
 					is = append(is, p.name)
@@ -51,20 +52,20 @@ func TestMachineStates(t *testing.T) {
 }
 
 func TestDesiredHere(t *testing.T) {
-	on := func(w argonv1.DesiredState, a *argonv1.Assignment) *argonv1.Machine {
-		return &argonv1.Machine{Run: &argonv1.MachineRun{Desired: w}, Assignment: a}
+	on := func(w argonv1.DesiredState, a *catalogv1.Assignment) *catalogv1.Machine {
+		return &catalogv1.Machine{Run: &catalogv1.MachineRun{Desired: w}, Assignment: a}
 	}
 	run, stop := argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED
-	leaving := &argonv1.Assignment{ServerId: "a", Epoch: 2, Move: &argonv1.Move{Epoch: 2}}
-	moved := &argonv1.Assignment{ServerId: "b", Epoch: 3, Move: &argonv1.Move{Epoch: 2}}
+	leaving := &catalogv1.Assignment{ServerId: "a", Epoch: 2, Move: &catalogv1.Move{Epoch: 2}}
+	moved := &catalogv1.Assignment{ServerId: "b", Epoch: 3, Move: &catalogv1.Move{Epoch: 2}}
 	for name, tt := range map[string]struct {
-		m      *argonv1.Machine
+		m      *catalogv1.Machine
 		here   argonv1.DesiredState
 		active bool
 	}{
-		"runs":                           {on(run, &argonv1.Assignment{ServerId: "a"}), run, true},
+		"runs":                           {on(run, &catalogv1.Assignment{ServerId: "a"}), run, true},
 		"has no server yet":              {on(run, nil), run, true},
-		"is stopping":                    {on(stop, &argonv1.Assignment{ServerId: "a"}), stop, true},
+		"is stopping":                    {on(stop, &catalogv1.Assignment{ServerId: "a"}), stop, true},
 		"has stopped":                    {on(stop, nil), stop, false},
 		"is leaving":                     {on(run, leaving), stop, true},
 		"has left":                       {on(run, moved), run, true},
@@ -78,14 +79,14 @@ func TestDesiredHere(t *testing.T) {
 
 func TestFailCheckpoint(t *testing.T) {
 	suspend := argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND
-	suspending := func() *argonv1.Machine {
-		return &argonv1.Machine{Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_SUSPENDED}}
+	suspending := func() *catalogv1.Machine {
+		return &catalogv1.Machine{Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_SUSPENDED}}
 	}
 	saved := suspending()
 	saved.Run.Resume = &argonv1.Resume{}
 	for name, tt := range map[string]struct {
 		purpose argonv1.CheckpointPurpose
-		m       *argonv1.Machine
+		m       *catalogv1.Machine
 		changes bool
 	}{
 		"suspend":                {suspend, suspending(), true},
@@ -93,7 +94,7 @@ func TestFailCheckpoint(t *testing.T) {
 		"manual":                 {argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL, suspending(), false},
 		"machine deleted":        {suspend, nil, false},
 	} {
-		c := &argonv1.Checkpoint{Purpose: tt.purpose, State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING}
+		c := &catalogv1.Checkpoint{Purpose: tt.purpose, State: argonv1.CheckpointState_CHECKPOINT_STATE_TAKING}
 		if got := FailCheckpoint(c, tt.m, "why"); got != tt.changes || ToRun(tt.m) != tt.changes || BeingTaken(c) || c.GetReason() != "why" {
 			t.Errorf("%s: changed %v; %v %v", name, got, c, tt.m)
 		}
@@ -102,7 +103,7 @@ func TestFailCheckpoint(t *testing.T) {
 
 // A volume whose last attachment did not end cleanly is not Clean, because its replicas may differ.
 func TestVolumePredicates(t *testing.T) {
-	v := &argonv1.Volume{Replicas: []*argonv1.Replica{
+	v := &catalogv1.Volume{Replicas: []*argonv1.Replica{
 		{Id: 1, ServerId: "a", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},
 		{Id: 2, ServerId: "b", State: argonv1.ReplicaState_REPLICA_STATE_CREATING},
 		{Id: 3, ServerId: "c", State: argonv1.ReplicaState_REPLICA_STATE_CREATING, Reason: "no space left"},

@@ -3,6 +3,7 @@ package record
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -18,8 +19,8 @@ func TestResized(t *testing.T) {
 		"below the boot size":        {1, 2, 128, 256},
 		"not a multiple of the step": {3, 3, 257, 256},
 	} {
-		m := &argonv1.Machine{Spec: &argonv1.MachineSpec{Cpus: 2, MaxCpus: 4, MemoryBytes: 256 * mib, MaxMemoryBytes: 513 * mib}}
-		m.Assignment = &argonv1.Assignment{ActiveHardware: HardwareOf(m)}
+		m := &catalogv1.Machine{Spec: &argonv1.MachineSpec{Cpus: 2, MaxCpus: 4, MemoryBytes: 256 * mib, MaxMemoryBytes: 513 * mib}}
+		m.Assignment = &catalogv1.Assignment{ActiveHardware: HardwareOf(m)}
 		m.Spec.Cpus, m.Spec.MemoryBytes = c.cpus, c.memory*mib
 		if cpus, memory := Resized(m); cpus != c.getsCPUs || memory != c.getsMemory*mib {
 			t.Errorf("%s: %d vCPUs and %d MiB", name, cpus, memory/mib)

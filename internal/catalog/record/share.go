@@ -1,6 +1,9 @@
 package record
 
-import argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
 
 // These are the capabilities for shares in Ceph stores.
 const (
@@ -17,10 +20,10 @@ func ServerMount(s *argonv1.MachineSpec) *argonv1.ServerMount {
 func IsFileServer(s *argonv1.MachineSpec) bool { return s.GetContainer().GetExport() != nil }
 
 // IsShare reports whether an app is the record of a share (docs/decisions/0087).
-func IsShare(app *argonv1.App) bool { return IsFileServer(app.GetSpec().GetTemplate()) }
+func IsShare(app *catalogv1.App) bool { return IsFileServer(app.GetSpec().GetTemplate()) }
 
 // AppNoun returns the user-facing noun for an app record: "app" or "share".
-func AppNoun(app *argonv1.App) string {
+func AppNoun(app *catalogv1.App) string {
 	if IsShare(app) {
 		return "share"
 	}

@@ -3,6 +3,7 @@ package record
 import (
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -20,14 +21,14 @@ func ShuttingDown(c *argonv1.Cluster) bool {
 }
 
 // HeldByShutdown reports whether a cluster shutdown currently forbids a machine to run.
-func HeldByShutdown(c *argonv1.Cluster, m *argonv1.Machine) bool {
+func HeldByShutdown(c *argonv1.Cluster, m *catalogv1.Machine) bool {
 	s := c.GetShutdown()
 	return s != nil && Priority(m) <= PriorityRank(s.GetPriority()) && !AwaitsStopOrder(s, m)
 }
 
 // AwaitsStopOrder reports whether a shutdown has reached a machine's priority, but lets the machine
 // run until the machines that follow it in its project's start order have stopped.
-func AwaitsStopOrder(s *argonv1.ClusterShutdown, m *argonv1.Machine) bool {
+func AwaitsStopOrder(s *argonv1.ClusterShutdown, m *catalogv1.Machine) bool {
 	order := m.GetSpec().GetStartOrder()
 	if order == 0 || s.GetPhase() != ShutdownStopping || s.GetPriority() != m.GetSpec().GetPriority() || AtRest(m) {
 		return false
@@ -38,7 +39,7 @@ func AwaitsStopOrder(s *argonv1.ClusterShutdown, m *argonv1.Machine) bool {
 
 // StartsBefore reports whether a precedes b in the start order of their project. Containers are not
 // part of that order.
-func StartsBefore(a, b *argonv1.Machine) bool {
+func StartsBefore(a, b *catalogv1.Machine) bool {
 	first, second := a.GetSpec().GetStartOrder(), b.GetSpec().GetStartOrder()
 	return first != 0 && (second == 0 || first < second) && !IsContainer(b) && a.GetMeta().GetProject() == b.GetMeta().GetProject()
 }
@@ -53,7 +54,7 @@ func ServerStopping(s *argonv1.Server, l *argonv1.Lease) bool {
 const defaultStopTimeout = time.Minute
 
 // StopTimeout returns how long a machine's guest has to shut down.
-func StopTimeout(m *argonv1.Machine) time.Duration {
+func StopTimeout(m *catalogv1.Machine) time.Duration {
 	if d := m.GetSpec().GetStopTimeout().AsDuration(); d > 0 {
 		return d
 	}

@@ -3,6 +3,7 @@ package record
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -13,7 +14,7 @@ func InSync(r *argonv1.Replica) bool {
 }
 
 // InSyncSet returns a volume's in-sync replicas.
-func InSyncSet(v *argonv1.Volume) []*argonv1.Replica {
+func InSyncSet(v interface{ GetReplicas() []*argonv1.Replica }) []*argonv1.Replica {
 	var set []*argonv1.Replica
 	for _, r := range v.GetReplicas() {
 		if InSync(r) {
@@ -24,7 +25,7 @@ func InSyncSet(v *argonv1.Volume) []*argonv1.Replica {
 }
 
 // AnyInSync reports whether a volume has an in-sync replica.
-func AnyInSync(v *argonv1.Volume) bool { return slices.ContainsFunc(v.GetReplicas(), InSync) }
+func AnyInSync(v *catalogv1.Volume) bool { return slices.ContainsFunc(v.GetReplicas(), InSync) }
 
 // BeingCreated reports whether a replica is waiting for its server to create it. A replica whose
 // creation failed has a reason set and does not count.
@@ -39,7 +40,7 @@ func BeingRemoved(r *argonv1.Replica) bool {
 
 // Clean reports whether the in-sync replicas of an unattached volume are identical, because it was
 // never attached or its last attachment ended cleanly.
-func Clean(v *argonv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
+func Clean(v *catalogv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
 // RestoreGap is the minimum amount that is added to a volume's generation when the catalog is
 // restored from a backup. The gap is so large that the generation cannot have advanced that far
@@ -49,17 +50,17 @@ const RestoreGap = 1 << 32
 // JustRestored reports whether a volume's replicas may still differ after the catalog was restored
 // from a backup. That is the case if the volume is not Clean and its replicas have not been
 // confirmed equal since the restore.
-func JustRestored(v *argonv1.Volume) bool {
+func JustRestored(v *catalogv1.Volume) bool {
 	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
 }
 
 // ScrubPending reports whether a scrub of a volume was requested and has not finished.
-func ScrubPending(v *argonv1.Volume) bool {
+func ScrubPending(v *catalogv1.Volume) bool {
 	return v.GetScrub().GetRequested() > v.GetScrub().GetFinished()
 }
 
 // Growing reports whether a volume's desired size exceeds its current size.
-func Growing(v *argonv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
+func Growing(v *catalogv1.Volume) bool { return v.GetDesiredSizeBytes() > v.GetSizeBytes() }
 
 // Revocable reports whether a volume can be taken from its primary by force when a machine needs
 // the volume. This is allowed if the primary is a confined server and has not attached the volume
@@ -76,7 +77,7 @@ func ForMaintenance(a *argonv1.Attachment) bool {
 
 // ReplicaServers returns the servers of all of a volume's replicas, in record order and regardless
 // of their state.
-func ReplicaServers(v *argonv1.Volume) []string {
+func ReplicaServers(v interface{ GetReplicas() []*argonv1.Replica }) []string {
 	var ids []string
 	for _, r := range v.GetReplicas() {
 		ids = append(ids, r.GetServerId())
@@ -88,26 +89,26 @@ func ReplicaServers(v *argonv1.Volume) []string {
 // by a full resync. Data written since the volume was cloned does not prevent this, because that
 // data is resynced afterwards. The result is false for a volume that is being flattened, unless the
 // volume has never been attached.
-func CreatedFromBase(v *argonv1.Volume, r *argonv1.Replica) bool {
+func CreatedFromBase(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	return r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && ReplicaBase(v) != nil &&
 		(v.GetEpoch() == 0 || !v.GetBase().GetFlattening())
 }
 
 // ReadsBase reports whether a volume's replica on a server reads from the volume's base or will be
 // created from it. The base must then stay on that server.
-func ReadsBase(v *argonv1.Volume, serverID string) bool {
+func ReadsBase(v *catalogv1.Volume, serverID string) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return r.GetServerId() == serverID && NeedsBase(v, r)
 	})
 }
 
 // NeedsBase is like ReadsBase, but for a single replica.
-func NeedsBase(v *argonv1.Volume, r *argonv1.Replica) bool {
+func NeedsBase(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	return !BeingRemoved(r) && (r.GetBased() || CreatedFromBase(v, r))
 }
 
 // Snapshot returns a volume's snapshot with the given ID, or nil if there is none.
-func Snapshot(v *argonv1.Volume, id uint32) *argonv1.Snapshot {
+func Snapshot(v *catalogv1.Volume, id uint32) *argonv1.Snapshot {
 	for _, s := range v.GetSnapshots() {
 		if s.GetId() == id {
 			return s
@@ -122,7 +123,7 @@ func Taken(s *argonv1.Snapshot) bool {
 }
 
 // SnapshotServers returns the servers whose replicas have a snapshot.
-func SnapshotServers(v *argonv1.Volume, s *argonv1.Snapshot) []string {
+func SnapshotServers(v *catalogv1.Volume, s *argonv1.Snapshot) []string {
 	var ids []string
 	for _, r := range v.GetReplicas() {
 		if !BeingRemoved(r) && slices.Contains(s.GetReplicaIds(), r.GetId()) {
@@ -133,6 +134,6 @@ func SnapshotServers(v *argonv1.Volume, s *argonv1.Snapshot) []string {
 }
 
 // NoInSyncReplica returns the status reason of a machine that waits because v has no in-sync replica.
-func NoInSyncReplica(v *argonv1.Volume) string {
+func NoInSyncReplica(v *catalogv1.Volume) string {
 	return "volume " + v.GetMeta().GetName() + " has no in-sync replica"
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/workload"
@@ -42,10 +41,10 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Use: "ls", Short: "List apps", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListAppsRequest{}
+	req := &argonv1.ListResourcesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Apps.ListApps, req, (*argonv1.ListAppsResponse).GetApps))
+		list, err := client.Find[*argonv1.App](ctx, c, req)
 		if err != nil {
 			return err
 		}
@@ -57,20 +56,20 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show an app and its instances", Example: "  argon app show web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.App](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		if err := output.ShowOne(sess.Out, *f, res.GetApp(), appColumns, Details); err != nil || *f != output.Table ||
-			len(res.GetApp().GetInstances()) == 0 {
+		if err := output.ShowOne(sess.Out, *f, res, appColumns, Details); err != nil || *f != output.Table ||
+			len(res.GetStatus().GetInstances()) == 0 {
 			return err
 		}
 		fmt.Fprintln(sess.Out)
-		return output.PrintList(sess.Out, *f, res.GetApp().GetInstances(), instanceColumns(sess))
+		return output.PrintList(sess.Out, *f, res.GetStatus().GetInstances(), instanceColumns(sess))
 	})
 	return cmd
 }
@@ -82,7 +81,7 @@ func scaleCommand(sess *session.Session) *cobra.Command {
 		Long: `Sets the number of instances. With "all", one instance runs on every server.
 Scaling down removes the highest-numbered instances.`,
 		Example: "  argon app scale web 5\n  argon app scale agent all",
-		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args:    command.Takes("NAME", "INSTANCES"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -105,7 +104,7 @@ func changeApp(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait, f output.Format,
 	change func(*argonv1.AppSpec),
 ) error {
-	revision, err := setApp(ctx, sess, c, &argonv1.SetAppRequest{Name: name}, func(s *argonv1.AppSpec) error {
+	revision, err := setApp(ctx, sess, c, &client.Change{Name: name}, func(s *argonv1.AppSpec) error {
 		change(s)
 		return nil
 	})
@@ -118,44 +117,35 @@ func changeApp(
 // setApp reads the app that req names and calls the "change" function to modify its spec. It
 // returns the revision to which the instances are updated.
 func setApp(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetAppRequest,
+	ctx context.Context, sess *session.Session, c *client.Client, req *client.Change,
 	change func(*argonv1.AppSpec) error,
 ) (revision uint32, err error) {
-	now, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: req.GetName()})
+	now, err := client.Get[*argonv1.App](ctx, c, req.Name)
 	if err != nil {
 		return 0, err
 	}
-	app := now.GetApp().GetApp()
+	app := now
 	if err := change(app.GetSpec()); err != nil {
 		return 0, err
 	}
-	req.Spec, req.Revision = app.GetSpec(), app.GetMeta().GetRevision()
-	set, err := c.Apps.SetApp(ctx, req)
+	req.Spec, req.Fields, req.Revision = app.GetSpec(), client.WholeSpec(), app.GetMeta().GetRevision()
+	set, err := client.Set[*argonv1.App](ctx, c, req)
 	sess.Warn(set.GetWarnings())
-	return set.GetApp().GetApp().GetRevision(), err
+	return set.GetResource().GetApp().GetStatus().GetRevision(), err
 }
 
 func historyCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history NAME", Short: "Show the revision history of an app", Example: "  argon app history web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.App](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		images, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{},
-			(*argonv1.ListImagesResponse).GetImages))
-		if err != nil {
-			return err
-		}
-		names := map[string]string{}
-		for _, i := range images {
-			names[i.GetMeta().GetId()] = i.GetMeta().GetName()
-		}
-		return output.PrintList(sess.Out, *f, res.GetApp().GetApp().GetHistory(), revisionColumns(names))
+		return output.PrintList(sess.Out, *f, res.GetStatus().GetHistory(), revisionColumns())
 	})
 	return cmd
 }
@@ -167,7 +157,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 		Use: "rollback NAME", Short: "Roll an app back to an earlier revision",
 		Long:    "Replaces the instances one at a time with an earlier revision. The number of\ninstances does not change.",
 		Example: "  argon app rollback web\n  argon app rollback web --to 3    # a revision from 'argon app history'",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -179,7 +169,7 @@ func rollBackCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return awaitRevision(ctx, sess, c, args[0], res.GetApp().GetApp().GetRevision(), wait, *f)
+		return awaitRevision(ctx, sess, c, args[0], res.GetApp().GetStatus().GetRevision(), wait, *f)
 	})
 	return cmd
 }
@@ -191,7 +181,7 @@ func appVerb(
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: verb + " NAME", Short: short, Long: long, Example: "  argon app " + verb + " web",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -236,7 +226,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Long: `Removes apps and keeps their volumes. If an app has stored keys or queues, the
 command asks for confirmation. Without a terminal it then requires --yes.`,
 		Example: "  argon app rm web\n  argon app rm web --force    # even if it is running",
-		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.AppNames),
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.App]),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove the app even if it is running")
 	yes.Add(cmd)
@@ -250,8 +240,8 @@ command asks for confirmation. Without a terminal it then requires --yes.`,
 
 func Remove(ctx context.Context, sess *session.Session, c *client.Client, name string, force bool, yes confirm.Flag) error {
 	return confirm.Remove(ctx, sess, yes, "app", name, func(accepted []string) error {
-		res, err := session.CallWithProgress(ctx, sess, "removing app "+name, c.Apps.RemoveApp,
-			&argonv1.RemoveAppRequest{Name: name, Force: force, AcceptedLosses: accepted})
+		res, err := session.CallWithProgress(ctx, sess, "removing app "+name, c.Resources.DeleteResource,
+			&argonv1.DeleteResourceRequest{Kind: "app", Name: name, Force: force, AcceptedLosses: accepted})
 		if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
 			fmt.Fprintf(sess.Err, "kept: volume %s (argon volume rm)\n", strings.Join(kept, ", "))
 		}
@@ -259,44 +249,44 @@ func Remove(ctx context.Context, sess *session.Session, c *client.Client, name s
 	})
 }
 
-var appColumns = []output.Column[*argonv1.AppView]{
-	{Name: "name", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetName()) }},
-	{Name: "instances", Value: func(v *argonv1.AppView) output.Cell {
-		c := output.Plain(fmt.Sprintf("%d of %d", v.GetHealthy(), v.GetDesired()))
+var appColumns = []output.Column[*argonv1.App]{
+	{Name: "name", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	{Name: "instances", Value: func(v *argonv1.App) output.Cell {
+		c := output.Plain(fmt.Sprintf("%d of %d", v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances()))
 		switch {
-		case v.GetApp().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
-			c.Text = record.FormatEnum(v.GetApp().GetDesired())
-		case v.GetApp().GetSpec().GetJob() != nil:
-			c.Text = fmt.Sprintf("%d of %d done", v.GetDone(), v.GetDesired())
-			if v.GetFailed() > 0 {
-				c = output.Cell{Text: fmt.Sprintf("%s, %d failed", c.Text, v.GetFailed()), Color: output.Red}
+		case v.GetStatus().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
+			c.Text = record.FormatEnum(v.GetStatus().GetDesired())
+		case v.GetSpec().GetJob() != nil:
+			c.Text = fmt.Sprintf("%d of %d done", v.GetStatus().GetDone(), v.GetStatus().GetDesiredInstances())
+			if v.GetStatus().GetFailed() > 0 {
+				c = output.Cell{Text: fmt.Sprintf("%s, %d failed", c.Text, v.GetStatus().GetFailed()), Color: output.Red}
 			}
-		case v.GetHealthy() == v.GetDesired():
+		case v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances():
 			c.Color = output.Green
 		default:
 			c.Color = output.Yellow
 		}
 		return c
 	}},
-	{Name: "image", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetImage()) }},
-	{Name: "ports", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(workload.FormatPorts(v.GetApp().GetSpec().GetTemplate().GetPorts()))
+	{Name: "image", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetStatus().GetImage()) }},
+	{Name: "ports", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(workload.FormatPorts(v.GetSpec().GetTemplate().GetPorts()))
 	}},
-	{Name: "revision", Value: func(v *argonv1.AppView) output.Cell { return output.Number(v.GetApp().GetRevision()) }},
-	{Name: "problem", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "revision", Value: func(v *argonv1.App) output.Cell { return output.Number(v.GetStatus().GetRevision()) }},
+	{Name: "problem", Value: func(v *argonv1.App) output.Cell {
 		return output.Cell{Text: appProblem(v), Color: output.Yellow}
 	}},
 }
 
 // Details holds the extra columns that are shown for a single app.
-var Details = []output.Column[*argonv1.AppView]{
-	{Name: "command", Value: func(v *argonv1.AppView) output.Cell {
-		c := v.GetApp().GetSpec().GetTemplate().GetContainer()
+var Details = []output.Column[*argonv1.App]{
+	{Name: "command", Value: func(v *argonv1.App) output.Cell {
+		c := v.GetSpec().GetTemplate().GetContainer()
 		return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
 	}},
-	{Name: "nic options", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "nic options", Value: func(v *argonv1.App) output.Cell {
 		var list []string
-		for i, nic := range v.GetApp().GetSpec().GetTemplate().GetNetworks() {
+		for i, nic := range v.GetSpec().GetTemplate().GetNetworks() {
 			if options := network.FormatNICOptions(nic); options != "" {
 				list = append(list, fmt.Sprintf("eth%d %s", i, options))
 			}
@@ -304,27 +294,27 @@ var Details = []output.Column[*argonv1.AppView]{
 		return output.Plain(strings.Join(list, "; "))
 	}},
 	output.Text("schedule", formatSchedule),
-	{Name: "next run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetNextRun())) }},
-	{Name: "last run", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunStarted())) }},
-	{Name: "ended", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(output.Time(v.GetApp().GetRunEnded())) }},
-	{Name: "memory", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Bytes(v.GetApp().GetSpec().GetTemplate().GetMemoryBytes()))
+	{Name: "next run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetNextRun())) }},
+	{Name: "last run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunStarted())) }},
+	{Name: "ended", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunEnded())) }},
+	{Name: "memory", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(output.Bytes(v.GetSpec().GetTemplate().GetMemoryBytes()))
 	}},
-	{Name: "writable layer", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Bytes(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
+	{Name: "writable layer", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(output.Bytes(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
 			container.DefaultLayerBytes)))
 	}},
-	{Name: "pids limit", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Number(cmp.Or(v.GetApp().GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
+	{Name: "pids limit", Value: func(v *argonv1.App) output.Cell {
+		return output.Number(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
-	{Name: "capabilities", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(strings.Join(v.GetApp().GetSpec().GetTemplate().GetContainer().GetCapabilities(), ","))
+	{Name: "capabilities", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(strings.Join(v.GetSpec().GetTemplate().GetContainer().GetCapabilities(), ","))
 	}},
-	{Name: "options", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(formatOptions(v.GetApp().GetSpec().GetTemplate().GetContainer()))
+	{Name: "options", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(formatOptions(v.GetSpec().GetTemplate().GetContainer()))
 	}},
-	{Name: "on failure", Value: func(v *argonv1.AppView) output.Cell {
-		if policy := v.GetApp().GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
+	{Name: "on failure", Value: func(v *argonv1.App) output.Cell {
+		if policy := v.GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))
 		}
 		return output.Plain("auto (stay with a local volume, otherwise restart)")
@@ -333,21 +323,21 @@ var Details = []output.Column[*argonv1.AppView]{
 	output.Text("backup hooks", formatHooks),
 	{Name: "depends on", Value: dependenciesCell},
 	{Name: "update order", Value: updateOrderCell},
-	{Name: "on update failure", Value: func(v *argonv1.AppView) output.Cell {
-		if action := v.GetApp().GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
+	{Name: "on update failure", Value: func(v *argonv1.App) output.Cell {
+		if action := v.GetSpec().GetOnUpdateFailure(); action != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(action))
 		}
 		return output.Plain("auto")
 	}},
-	{Name: "update deadline", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Duration(appplan.UpdateDeadline(v.GetApp().GetSpec())))
+	{Name: "update deadline", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(output.Duration(appplan.UpdateDeadline(v.GetSpec())))
 	}},
-	{Name: "shares", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(workload.FormatShares(v.GetApp().GetSpec().GetTemplate().GetShares()))
+	{Name: "shares", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(workload.FormatShares(v.GetSpec().GetTemplate().GetShares()))
 	}},
-	{Name: "volumes", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "volumes", Value: func(v *argonv1.App) output.Cell {
 		var list []string
-		for _, volume := range v.GetApp().GetSpec().GetVolumes() {
+		for _, volume := range v.GetSpec().GetVolumes() {
 			text := volume.GetName() + " at " + volume.GetPath()
 			if dir := volume.GetSubPath(); dir != "" {
 				text += fmt.Sprintf(" (subpath %q)", dir)
@@ -362,54 +352,54 @@ var Details = []output.Column[*argonv1.AppView]{
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},
-	{Name: "messaging group", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(v.GetApp().GetSpec().GetTemplate().GetContainer().GetMessagingGroup())
+	{Name: "messaging group", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(v.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())
 	}},
-	{Name: "allows messaging", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(strings.Join(v.GetApp().GetSpec().GetAllowMessaging(), ", "))
+	{Name: "allows messaging", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(strings.Join(v.GetSpec().GetAllowMessaging(), ", "))
 	}},
-	{Name: "secrets", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "secrets", Value: func(v *argonv1.App) output.Cell {
 		var list []string
-		for _, use := range v.GetApp().GetSpec().GetTemplate().GetContainer().GetSecrets() {
+		for _, use := range v.GetSpec().GetTemplate().GetContainer().GetSecrets() {
 			list = append(list, use.GetName()+" in "+cmp.Or(use.GetVariable(), use.GetPath())+secret.FormatPermissions(use))
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},
-	{Name: "labels", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Labels(v.GetApp().GetMeta().GetLabels()))
+	{Name: "labels", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
 	}},
-	{Name: "protected", Value: func(v *argonv1.AppView) output.Cell { return output.ProtectionCell(v.GetApp().GetMeta()) }},
-	{Name: "changed", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(workload.FormatChange(v.GetApp().GetMeta().GetLastChange()))
+	{Name: "protected", Value: func(v *argonv1.App) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+	{Name: "changed", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
 	}},
-	{Name: "created", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Plain(output.Time(v.GetApp().GetMeta().GetCreated()))
+	{Name: "created", Value: func(v *argonv1.App) output.Cell {
+		return output.Plain(output.Time(v.GetMeta().GetCreated()))
 	}},
-	{Name: "id", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetId()) }},
+	{Name: "id", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
 }
 
 // InstanceSummary returns the table cell that shows an instance's state.
-func InstanceSummary(v *argonv1.MachineView) output.Cell {
-	if v.GetMachine().GetStatus().GetUnhealthy() {
+func InstanceSummary(v *argonv1.Machine) output.Cell {
+	if v.GetStatus().GetUnhealthy() {
 		return output.Cell{Text: "unhealthy", Color: output.Red}
 	}
-	return workload.MachineState(v.GetMachine())
+	return workload.MachineState(v)
 }
 
 // instanceColumns returns the columns for the instances of one app.
-func instanceColumns(sess *session.Session) []output.Column[*argonv1.MachineView] {
-	type view = *argonv1.MachineView
+func instanceColumns(sess *session.Session) []output.Column[*argonv1.Machine] {
+	type view = *argonv1.Machine
 	return []output.Column[view]{
-		{Name: "instance", Value: func(v view) output.Cell { return output.Number(v.GetMachine().GetInstanceOf().GetNumber()) }},
+		{Name: "instance", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetInstanceOf().GetNumber()) }},
 		{Name: "state", Value: InstanceSummary},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
-		{Name: "addresses", Value: func(v view) output.Cell { return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ",")) }},
-		{Name: "revision", Value: func(v view) output.Cell { return output.Number(v.GetMachine().GetInstanceOf().GetRevision()) }},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServerName()) }},
+		{Name: "addresses", Value: func(v view) output.Cell { return output.Plain(strings.Join(workload.Addresses(v), ",")) }},
+		{Name: "revision", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetInstanceOf().GetRevision()) }},
 		{Name: "since", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
+			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
 		}},
 		{Name: "reason", Value: func(v view) output.Cell {
-			return output.Plain(cmp.Or(instanceReason(v.GetMachine().GetStatus()), instanceNote(v.GetMachine())))
+			return output.Plain(cmp.Or(instanceReason(v.GetStatus()), instanceNote(v)))
 		}},
 	}
 }
@@ -427,7 +417,7 @@ func instanceReason(s *argonv1.MachineStatus) string {
 
 // revisionColumns returns the columns for an app's revision history. images maps image IDs to
 // names.
-func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevision] {
+func revisionColumns() []output.Column[*argonv1.AppRevision] {
 	return []output.Column[*argonv1.AppRevision]{
 		{Name: "revision", Value: func(r *argonv1.AppRevision) output.Cell { return output.Number(r.GetRevision()) }},
 		{Name: "until", Value: func(r *argonv1.AppRevision) output.Cell { return output.Plain(output.Time(r.GetSince())) }},
@@ -436,8 +426,7 @@ func revisionColumns(images map[string]string) []output.Column[*argonv1.AppRevis
 			return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
 		}},
 		{Name: "image", Value: func(r *argonv1.AppRevision) output.Cell {
-			id := r.GetSpec().GetTemplate().GetContainer().GetImageId()
-			return output.Plain(cmp.Or(images[id], id))
+			return output.Plain(r.GetSpec().GetTemplate().GetContainer().GetImageId())
 		}},
 		{Name: "failure", Value: func(r *argonv1.AppRevision) output.Cell {
 			return output.Cell{Text: r.GetFailure(), Color: output.Yellow}

@@ -42,7 +42,7 @@ func logsCommand(sess *session.Session) *cobra.Command {
 line. An instance's server keeps the last 8 to 16 MiB. The logs on a lost server
 are lost with it.`,
 		Example: "  argon app logs web\n  argon app logs web -f --instance 2\n  argon app logs web --since 10m",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVarP(&req.Follow, "follow", "f", false, "follow the log output")
@@ -135,7 +135,7 @@ code. When run from a terminal, it allocates a terminal for the command.`,
 			}
 			return nil
 		},
-		ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "run the command in instance `N` (default: any running instance)")
 	cmd.Flags().StringVarP(&start.User, "user", "u", "", "run the command as `USER[:GROUP]` (default: the app's user)")
@@ -166,7 +166,7 @@ func attachCommand(sess *session.Session) *cobra.Command {
 		Long: `Shows an instance's output from now on and sends it your input. The app must
 have a terminal (run --terminal). It keeps running when you detach with ctrl-].`,
 		Example: "  argon app run game ./game --terminal\n  argon app attach game",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.AppNames),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
 	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "attach to instance `N` (default: any running instance)")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

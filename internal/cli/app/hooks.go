@@ -57,14 +57,14 @@ func shellCommand(script string) []string {
 	return []string{"/bin/sh", "-c", script}
 }
 
-func formatHooks(v *argonv1.AppView) string {
+func formatHooks(v *argonv1.App) string {
 	var list []string
 	add := func(name string, words ...string) {
 		if len(words) > 0 {
 			list = append(list, name+": "+strings.TrimPrefix(strings.Join(words, " "), "/bin/sh -c "))
 		}
 	}
-	hooks := v.GetApp().GetSpec().GetBackupHooks()
+	hooks := v.GetSpec().GetBackupHooks()
 	add("before", hooks.GetBefore()...)
 	add("after", hooks.GetAfter()...)
 	if timeout := hooks.GetTimeout().AsDuration(); timeout != 0 {

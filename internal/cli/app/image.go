@@ -29,16 +29,16 @@ func resolveUpdate(ctx context.Context, sess *session.Session, c *client.Client,
 }
 
 func currentReference(ctx context.Context, c *client.Client, name string) (string, error) {
-	current, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
+	current, err := client.Get[*argonv1.App](ctx, c, name)
 	if err != nil {
 		return "", err
 	}
-	res, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: current.GetApp().GetImage()})
+	res, err := client.Get[*argonv1.Image](ctx, c, current.GetStatus().GetImage())
 	if err != nil {
 		return "", err
 	}
-	reference, pulled := strings.CutPrefix(res.GetImage().GetSource(), image.RegistryScheme)
-	if !pulled || len(res.GetImage().GetTags()) > 1 {
+	reference, pulled := strings.CutPrefix(res.GetStatus().GetSource(), image.RegistryScheme)
+	if !pulled || len(res.GetStatus().GetTags()) > 1 {
 		return "", fmt.Errorf("app %s: its image was not pulled from a registry, or has several tags: use --pull together with --image", name)
 	}
 	return reference, nil

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -51,7 +52,7 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringArrayVar(&l.dependsOn, "depends-on", nil,
 		"delay the start until another app is ready, as `APP[:CONDITION][,optional]`; CONDITION is started (the default), healthy or completed (repeatable)")
 	completion.Words(cmd, "update-order", "auto", "start-first", "stop-first")
-	completion.Flag(sess, cmd, "depends-on", completion.AppNames)
+	completion.Flag(sess, cmd, "depends-on", completion.Names[*argonv1.App])
 }
 
 // read applies the given flags to a spec that has a container.
@@ -145,11 +146,11 @@ func parseDependency(text string) (*argonv1.AppDependency, error) {
 }
 
 // healthCell shows an app's probe and the options that the app sets.
-func healthCell(v *argonv1.AppView) output.Cell {
-	h := v.GetApp().GetSpec().GetTemplate().GetContainer().GetHealth()
+func healthCell(v *argonv1.App) output.Cell {
+	h := v.GetSpec().GetTemplate().GetContainer().GetHealth()
 	var text string
 	switch {
-	case v.GetUsesImageHealthCheck():
+	case v.GetStatus().GetUsesImageHealthCheck():
 		text = "the image's HEALTHCHECK"
 	case h == nil || h.GetDisabled():
 		text = "none"
@@ -178,16 +179,16 @@ func healthCell(v *argonv1.AppView) output.Cell {
 	return output.Plain(text)
 }
 
-func formatSchedule(v *argonv1.AppView) string {
-	job := v.GetApp().GetSpec().GetJob()
+func formatSchedule(v *argonv1.App) string {
+	job := v.GetSpec().GetJob()
 	if job.GetSchedule() == "" {
 		return ""
 	}
 	return fmt.Sprintf("%s (%s)", job.GetSchedule(), cmp.Or(job.GetTimeZone(), "UTC"))
 }
 
-func updateOrderCell(v *argonv1.AppView) output.Cell {
-	switch s := v.GetApp().GetSpec(); {
+func updateOrderCell(v *argonv1.App) output.Cell {
+	switch s := v.GetSpec(); {
 	case s.GetJob() != nil || s.GetUpdateOrder() != argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED:
 		return output.Plain(record.FormatEnum(s.GetUpdateOrder()))
 	case appplan.StartsFirst(s):
@@ -196,9 +197,9 @@ func updateOrderCell(v *argonv1.AppView) output.Cell {
 	return output.Plain("auto (stop-first)")
 }
 
-func dependenciesCell(v *argonv1.AppView) output.Cell {
+func dependenciesCell(v *argonv1.App) output.Cell {
 	var list []string
-	for _, d := range v.GetApp().GetSpec().GetDependsOn() {
+	for _, d := range v.GetSpec().GetDependsOn() {
 		text := d.GetApp() + ":" + cmp.Or(record.FormatEnum(d.GetCondition()), "started")
 		if d.GetOptional() {
 			text += " (optional)"
@@ -211,9 +212,9 @@ func dependenciesCell(v *argonv1.AppView) output.Cell {
 // instanceNote describes an instance's part in an update, or else its last failure.
 func instanceNote(m *argonv1.Machine) string {
 	switch failure := m.GetStatus().GetLastFailure(); {
-	case appplan.AwaitsImage(m):
+	case m.GetStatus().GetAwaitsImage():
 		return "fetching and unpacking the new image"
-	case m.GetInstanceOf().GetWithdrawn() != nil && record.Healthy(m):
+	case m.GetStatus().GetInstanceOf().GetWithdrawn() != nil && client.IsRunning(m):
 		return "draining connections"
 	case failure != "":
 		return "last restart: " + failure

@@ -10,19 +10,18 @@ import (
 
 // appProblem returns the problem that is reported for the app as a whole. If there is none, it
 // describes the app's first failed instance, or else an update that was rolled back.
-func appProblem(v *argonv1.AppView) string {
-	if problem := appplan.Blocker(v.GetApp()); problem != "" {
+func appProblem(v *argonv1.App) string {
+	if problem := appplan.Blocker(v.GetStatus()); problem != "" {
 		return problem
 	}
-	for _, m := range v.GetInstances() {
-		// An instance with BeforeLoss is waiting for a lost server, where it may still be running.
-		s := m.GetMachine().GetStatus()
-		if s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil ||
+	for _, m := range v.GetStatus().GetInstances() {
+		s := m.GetStatus()
+		if s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetServerLost() ||
 			s.GetUnhealthy() && s.GetReason() != "" {
-			return describeInstance(m.GetMachine())
+			return describeInstance(m)
 		}
 	}
-	if f := v.GetApp().GetFailedUpdate(); f.GetRolledBack() {
+	if f := v.GetStatus().GetFailedUpdate(); f.GetRolledBack() {
 		return fmt.Sprintf("update to revision %d failed and was rolled back: %s", f.GetRevision(), f.GetReason())
 	}
 	return ""
@@ -34,7 +33,7 @@ func describeInstance(m *argonv1.Machine) string {
 	if s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
 		verb = "has"
 	}
-	text := fmt.Sprintf("instance %d %s %s", m.GetInstanceOf().GetNumber(), verb, record.FormatEnum(s.GetState()))
+	text := fmt.Sprintf("instance %d %s %s", m.GetStatus().GetInstanceOf().GetNumber(), verb, record.FormatEnum(s.GetState()))
 	if s.GetReason() != "" {
 		text += ": " + s.GetReason()
 	}

@@ -12,14 +12,15 @@ import (
 )
 
 func TestListShowsInstanceProblems(t *testing.T) {
-	column := appColumns[slices.IndexFunc(appColumns, func(c output.Column[*argonv1.AppView]) bool { return c.Name == "problem" })]
+	column := appColumns[slices.IndexFunc(appColumns, func(c output.Column[*argonv1.App]) bool { return c.Name == "problem" })]
 	const pending = argonv1.MachineState_MACHINE_STATE_PENDING
 	for want, status := range map[string]*argonv1.MachineStatus{
 		"instance 1 has failed: exit status 1":     {State: argonv1.MachineState_MACHINE_STATE_FAILED, Reason: "exit status 1"},
-		"instance 1 is pending: server s2 is lost": {State: pending, Reason: "server s2 is lost", BeforeLoss: &argonv1.ReportedState{}},
+		"instance 1 is pending: server s2 is lost": {State: pending, Reason: "server s2 is lost", ServerLost: true},
 		"": {State: pending, Reason: "starting on s1"},
 	} {
-		v := &argonv1.AppView{Instances: []*argonv1.MachineView{{Machine: &argonv1.Machine{InstanceOf: &argonv1.InstanceOf{Number: 1}, Status: status}}}}
+		status.InstanceOf = &argonv1.InstanceOf{Number: 1}
+		v := &argonv1.App{Status: &argonv1.AppStatus{Instances: []*argonv1.Machine{{Status: status}}}}
 		if got := column.Value(v).Text; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
@@ -28,10 +29,9 @@ func TestListShowsInstanceProblems(t *testing.T) {
 
 func TestWaitOutlastsACrashLoop(t *testing.T) {
 	status := &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: "s", Crashes: 2}
-	m := &argonv1.Machine{Status: status, Assignment: &argonv1.Assignment{ServerId: "s"}}
-	v := &argonv1.AppView{
-		App:     &argonv1.App{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-		Desired: 1, Healthy: 1, Instances: []*argonv1.MachineView{{Machine: m}},
+	m := &argonv1.Machine{Status: status}
+	v := &argonv1.App{
+		Status: &argonv1.AppStatus{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, DesiredInstances: 1, Healthy: 1, Instances: []*argonv1.Machine{m}},
 	}
 	w, now := &appWait{}, time.Now()
 	if early, late := w.isStable(v, now), w.isStable(v, now.Add(time.Minute)); early || !late {

@@ -30,7 +30,7 @@ import (
 func runCommand(sess *session.Session) *cobra.Command {
 	var flags appFlags
 	var wait cliflag.Wait
-	req := &argonv1.CreateAppRequest{Spec: &argonv1.AppSpec{}}
+	req := &argonv1.App{Meta: &argonv1.Meta{}, Spec: &argonv1.AppSpec{}}
 	cmd := &cobra.Command{
 		Use:   "run NAME [FILE] [-- ARGUMENT...]",
 		Short: "Create an app and keep its instances running",
@@ -64,8 +64,8 @@ values of --env.`,
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
 	wait.Add(cmd)
-	cliflag.AddLabels(cmd, &req.Labels)
-	cliflag.AddProtection(cmd, &req.DeletionProtection)
+	cliflag.AddLabels(cmd, &req.Meta.Labels)
+	cliflag.AddProtection(cmd, &req.Meta.DeletionProtection)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		if flags.source(cmd, args) == "" {
 			return command.Usagef(cmd, "specify what to run: --image IMAGE or a FILE")
@@ -73,19 +73,19 @@ values of --env.`,
 		return flags.read(cmd, args, req.GetSpec())
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name = args[0]
+		req.Meta.Name = args[0]
 		image, imported, err := imageSource(flags.source(cmd, args), args[0], flags.pull).Resolve(ctx, sess, c)
 		if err != nil {
 			return err
 		}
 		req.Spec.Template.Container.ImageId = image
-		res, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetName(), c.Apps.CreateApp, req)
+		res, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return awaitApp(ctx, sess, c, req.GetName(), wait, *f)
+		return awaitApp(ctx, sess, c, req.GetMeta().GetName(), wait, *f)
 	})
 	command.GroupFlags(cmd, flagGroups)
 	return cmd
@@ -119,7 +119,7 @@ With --timeout, the command keeps waiting for a paused update.
   argon app update db --volume logs:/logs --remove-volume scratch
   argon app update db --image postgres:17 --update-deadline 30m`,
 		Args:              workload.AppArgs,
-		ValidArgsFunction: completion.ThenFiles(sess, completion.AppNames),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.Names[*argonv1.App]),
 	}
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
@@ -127,7 +127,7 @@ With --timeout, the command keeps waiting for a paused update.
 	labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
 	wait.Add(cmd)
-	req := &argonv1.SetAppRequest{}
+	req := &client.Change{}
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
@@ -136,10 +136,6 @@ With --timeout, the command keeps waiting for a paused update.
 		return flags.read(cmd, args, &argonv1.AppSpec{})
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		networks, err := networkNamesByID(ctx, c)
-		if err != nil {
-			return err
-		}
 		image, imported, err := resolveUpdate(ctx, sess, c, imageSource(flags.source(cmd, args), args[0], flags.pull))
 		if err != nil {
 			return err
@@ -151,7 +147,7 @@ With --timeout, the command keeps waiting for a paused update.
 				s.Template.Container.ImageId = image
 			}
 			volumes = slices.Clone(s.GetVolumes())
-			return editApp(cmd, args, &flags, &remove, s, networks)
+			return editApp(cmd, args, &flags, &remove, s)
 		})
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
@@ -264,11 +260,11 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.BoolVar(&p.tasks.Replace, "replace", false,
 		"if a cron job is still running at its next scheduled time, replace that run instead of skipping the new one")
 	imagecmd.AddPullFlag(cmd, &p.pull)
-	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
-	completion.Flag(sess, cmd, "messaging-group", completion.AppNames)
-	completion.Flag(sess, cmd, "allow-messaging", completion.AppNames)
-	completion.Flag(sess, cmd, "deny-messaging", completion.AppNames)
+	completion.Flag(sess, cmd, "messaging-group", completion.Names[*argonv1.App])
+	completion.Flag(sess, cmd, "allow-messaging", completion.Names[*argonv1.App])
+	completion.Flag(sess, cmd, "deny-messaging", completion.Names[*argonv1.App])
 	cmd.MarkFlagsMutuallyExclusive("singleton", "instances")
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")

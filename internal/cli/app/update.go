@@ -114,13 +114,8 @@ func SecretKey(u *argonv1.SecretRef) string {
 	return cmp.Or(u.GetVariable(), path.Clean(cmp.Or(u.GetPath(), appplan.SecretsDir+"/"+u.GetName())))
 }
 
-// editApp applies the flags of `app update` to s. networks maps network IDs to names.
-func editApp(
-	cmd *cobra.Command, args []string, flags *appFlags, remove *removeFlags, s *argonv1.AppSpec, networks map[string]string,
-) error {
-	for _, n := range s.GetTemplate().GetNetworks() {
-		n.NetworkId = cmp.Or(networks[n.GetNetworkId()], n.GetNetworkId())
-	}
+// editApp applies the flags of `app update` to s.
+func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeFlags, s *argonv1.AppSpec) error {
 	if err := remove.apply(s); err != nil {
 		return fmt.Errorf("app %s: %w", args[0], err)
 	}
@@ -146,24 +141,24 @@ func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string,
 // AwaitVolumeGrowth waits until an app's volumes have grown to their new sizes. It considers only
 // the volumes whose size differs from the one in the "before" list. It returns an error if a resize
 // fails. The controller starts these resizes automatically.
-func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.AppView) error {
+func AwaitVolumeGrowth(ctx context.Context, c *client.Client, before []*argonv1.AppVolume, now *argonv1.App) error {
 	return resizeVolumes(ctx, c, changedSizes(before, now))
 }
 
 // changedSizes returns a resize request for each app volume whose size differs from its entry in
 // the "before" list.
-func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
-	var resizes []*argonv1.ResizeVolumeRequest
-	for _, v := range now.GetApp().GetSpec().GetVolumes() {
+func changedSizes(before []*argonv1.AppVolume, now *argonv1.App) []*client.Change {
+	var resizes []*client.Change
+	for _, v := range now.GetSpec().GetVolumes() {
 		resized := slices.ContainsFunc(before, func(old *argonv1.AppVolume) bool {
 			return old.GetName() == v.GetName() && old.GetSizeBytes() != v.GetSizeBytes()
 		})
 		if !resized || v.GetSizeBytes() == 0 {
 			continue
 		}
-		for _, m := range now.GetInstances() {
-			if name := appplan.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber()); slices.Contains(m.GetVolumeNames(), name) {
-				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+		for _, m := range now.GetStatus().GetInstances() {
+			if name := appplan.VolumeName(v, m.GetStatus().GetInstanceOf().GetNumber()); slices.Contains(m.GetStatus().GetVolumeNames(), name) {
+				resizes = append(resizes, &client.Change{Name: name, Spec: &argonv1.VolumeSpec{SizeBytes: v.GetSizeBytes()}})
 			}
 		}
 	}
@@ -174,18 +169,17 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.AppView) []*argonv1.
 // given by --volume. This lets the user retry a resize by repeating the command. Without these
 // requests, the repeated command would report success, because the app's spec already has the new
 // size.
-func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.ResizeVolumeRequest {
-	var resizes []*argonv1.ResizeVolumeRequest
+func failedResizes(volumeFlags []string, now *argonv1.App) []*client.Change {
+	var resizes []*client.Change
 	volumes, _ := workload.ParseAppVolumes(volumeFlags) // the update has already parsed them
 	for _, v := range volumes {
-		for _, m := range now.GetInstances() {
-			name := appplan.VolumeName(v, m.GetMachine().GetInstanceOf().GetNumber())
-			failed := slices.ContainsFunc(m.GetMachine().GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
-				i := slices.Index(m.GetMachine().GetSpec().GetVolumeIds(), d.GetVolumeId())
-				return i >= 0 && i == slices.Index(m.GetVolumeNames(), name) && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()
+		for _, m := range now.GetStatus().GetInstances() {
+			name := appplan.VolumeName(v, m.GetStatus().GetInstanceOf().GetNumber())
+			failed := slices.ContainsFunc(m.GetStatus().GetDiskSizes(), func(d *argonv1.DiskSize) bool {
+				return d.GetVolumeId() == name && d.GetError() != "" && d.GetSizeBytes() == v.GetSizeBytes()
 			})
 			if failed {
-				resizes = append(resizes, &argonv1.ResizeVolumeRequest{Name: name, SizeBytes: v.GetSizeBytes()})
+				resizes = append(resizes, &client.Change{Name: name, Spec: &argonv1.VolumeSpec{SizeBytes: v.GetSizeBytes()}})
 			}
 		}
 	}
@@ -193,9 +187,9 @@ func failedResizes(volumeFlags []string, now *argonv1.AppView) []*argonv1.Resize
 }
 
 // resizeVolumes grows volumes one after the other, and stops at the first failure.
-func resizeVolumes(ctx context.Context, c *client.Client, resizes []*argonv1.ResizeVolumeRequest) error {
+func resizeVolumes(ctx context.Context, c *client.Client, resizes []*client.Change) error {
 	for _, req := range resizes {
-		if _, err := c.Volumes.ResizeVolume(ctx, req); err != nil {
+		if _, err := client.Set[*argonv1.Volume](ctx, c, req); err != nil {
 			return err
 		}
 	}

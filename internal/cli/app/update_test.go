@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/workload"
@@ -64,8 +63,8 @@ func TestWaitForSlowUpdate(t *testing.T) {
 		{name: "paused, within the timeout", paused: true, timeout: 10 * time.Minute, waited: 5 * time.Minute},
 		{name: "paused, after the timeout", paused: true, timeout: 10 * time.Minute, waited: 11 * time.Minute, wantErr: "after 10m"},
 	} {
-		v := &argonv1.AppView{Desired: 1, App: &argonv1.App{
-			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Updating: true, UpdatePaused: tt.paused, Spec: &argonv1.AppSpec{UpdateDeadline: durationpb.New(tt.deadline)},
+		v := &argonv1.App{Spec: &argonv1.AppSpec{UpdateDeadline: durationpb.New(tt.deadline)}, Status: &argonv1.AppStatus{
+			DesiredInstances: 1, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Updating: true, UpdatePaused: tt.paused,
 		}}
 		w := &appWait{name: "db", flags: cliflag.Wait{Timeout: tt.timeout}, started: start, changed: start, lastProgress: progressLine(v)}
 		done, err := w.check(v, start.Add(tt.waited))
@@ -79,15 +78,11 @@ func TestWaitForSlowUpdate(t *testing.T) {
 // checks the resize again.
 func TestFailedResizeIsReportedAgain(t *testing.T) {
 	status := &argonv1.MachineStatus{DiskSizes: []*argonv1.DiskSize{
-		{VolumeId: "id-a", SizeBytes: 2 << 30},
-		{VolumeId: "id-b", SizeBytes: 2 << 30, Error: "no resize2fs"},
+		{VolumeId: "a", SizeBytes: 2 << 30},
+		{VolumeId: "b-1", SizeBytes: 2 << 30, Error: "no resize2fs"},
 	}}
-	view := &argonv1.AppView{Instances: []*argonv1.MachineView{{
-		VolumeNames: []string{"a", "b-1"},
-		Machine: &argonv1.Machine{
-			InstanceOf: &argonv1.InstanceOf{Number: 1}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"id-a", "id-b"}}, Status: status, Kind: record.KindContainer,
-		},
-	}}}
+	status.InstanceOf = &argonv1.InstanceOf{Number: 1}
+	view := &argonv1.App{Status: &argonv1.AppStatus{Instances: []*argonv1.Machine{{Status: status}}}}
 	for flag, want := range map[string]int{"b-{instance}:/b,size=2GiB": 1, "b-{instance}:/b": 0, "a:/a,size=2GiB": 0} {
 		if got := failedResizes([]string{flag}, view); len(got) != want {
 			t.Errorf("--volume %s: got resizes %v, want %d", flag, got, want)

@@ -40,7 +40,7 @@ func awaitRevision(
 // Follow watches an app until it reaches its desired state, fails, or the wait times out.
 func Follow(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
-) (*argonv1.AppView, error) {
+) (*argonv1.App, error) {
 	w := &appWait{name: name, revision: revision, flags: wait}
 	return w.run(ctx, sess, c)
 }
@@ -49,7 +49,7 @@ func Follow(
 // healthy for apps.MinHealthyTime.
 func FollowDeployment(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
-) (*argonv1.AppView, error) {
+) (*argonv1.App, error) {
 	w := &appWait{name: name, revision: revision, flags: wait, deployment: true}
 	return w.run(ctx, sess, c)
 }
@@ -58,18 +58,18 @@ func FollowDeployment(
 func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
 	w := &appWait{name: name, flags: wait, onlyStart: true}
 	v, err := w.run(ctx, sess, c)
-	if err == nil && v.GetApp().GetWaitingFor() != "" {
+	if err == nil && v.GetStatus().GetWaitingFor() != "" {
 		sess.Warn([]string{progressLine(v)})
 	}
 	return err
 }
 
-func (w *appWait) run(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.AppView, error) {
+func (w *appWait) run(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.App, error) {
 	p := sess.StartProgress("waiting for " + w.name)
 	w.started, w.changed = time.Now(), time.Now()
-	var v *argonv1.AppView
-	err := watch.Until(ctx, c.Apps.WatchApp, &argonv1.WatchAppRequest{Name: w.name}, func(res *argonv1.WatchAppResponse) (bool, error) {
-		v = res.GetApp()
+	var v *argonv1.App
+	err := watch.Resource(ctx, c, w.name, func(now *argonv1.App) (bool, error) {
+		v = now
 		p.Set(progressLine(v))
 		return w.check(v, time.Now())
 	})
@@ -107,70 +107,70 @@ type appWait struct {
 
 // isStable reports whether the app is in its desired state. If an instance has crashed recently, that state must
 // have lasted for some time, because an instance in a crash loop is briefly healthy after each start.
-func (w *appWait) isStable(v *argonv1.AppView, now time.Time) bool {
-	if v.GetApp().GetUpdating() || !AtDesiredState(v) {
+func (w *appWait) isStable(v *argonv1.App, now time.Time) bool {
+	if v.GetStatus().GetUpdating() || !AtDesiredState(v) {
 		w.readySince = time.Time{}
 		return false
 	}
 	w.readySince = cmp.Or(w.readySince, now)
-	unproven := slices.ContainsFunc(v.GetInstances(), func(m *argonv1.MachineView) bool {
-		s := m.GetMachine().GetStatus()
+	unproven := slices.ContainsFunc(v.GetStatus().GetInstances(), func(m *argonv1.Machine) bool {
+		s := m.GetStatus()
 		young := now.Sub(s.GetSince().AsTime()) < appplan.MinHealthyTime
-		return record.Running(m.GetMachine()) && (s.GetCrashes() > 0 || w.deployment && young)
+		return client.IsRunning(m) && (s.GetCrashes() > 0 || w.deployment && young)
 	})
 	return !unproven || now.Sub(w.readySince) >= appplan.MinHealthyTime
 }
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
 // state.
-func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
-	app, noun := v.GetApp(), record.AppNoun(v.GetApp())
-	w.revision = cmp.Or(w.revision, app.GetRevision())
-	for _, r := range app.GetHistory() {
+func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
+	app, noun := v, nounOf(v)
+	w.revision = cmp.Or(w.revision, app.GetStatus().GetRevision())
+	for _, r := range app.GetStatus().GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
 			return false, fmt.Errorf("%s %s: update failed, rolling back: %s (see `argon app logs %s`)",
 				noun, w.name, r.GetFailure(), w.name)
 		}
 	}
-	if w.onlyStart && (app.GetSpec().GetJob() != nil || app.GetWaitingFor() != "") {
+	if w.onlyStart && (app.GetSpec().GetJob() != nil || app.GetStatus().GetWaitingFor() != "") {
 		return true, nil
 	}
 	if w.flags.NoWait || w.isStable(v, now) {
-		if v.GetFailed() > 0 && app.GetRunEnded() != nil {
+		if v.GetStatus().GetFailed() > 0 && app.GetStatus().GetRunEnded() != nil {
 			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)",
-				noun, w.name, v.GetFailed(), v.GetDesired(), w.name)
+				noun, w.name, v.GetStatus().GetFailed(), v.GetStatus().GetDesiredInstances(), w.name)
 		}
 		return true, nil
 	}
-	if app.GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
+	if app.GetStatus().GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
 		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
-			noun, w.name, app.GetProblem())
+			noun, w.name, app.GetStatus().GetProblem())
 	}
 	if looks := progressLine(v); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
-	why := appplan.Blocker(app)
-	for _, m := range v.GetInstances() {
-		if s := m.GetMachine().GetStatus(); why == "" && s.GetReason() != "" {
-			why = describeInstance(m.GetMachine())
+	why := appplan.Blocker(app.GetStatus())
+	for _, m := range v.GetStatus().GetInstances() {
+		if s := m.GetStatus(); why == "" && s.GetReason() != "" {
+			why = describeInstance(m)
 		} else if why == "" && s.GetUnhealthy() {
 			why = fmt.Sprintf("instance %d is failing its health check: see `argon app logs %s`",
-				m.GetMachine().GetInstanceOf().GetNumber(), w.name)
+				m.GetStatus().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
 	if !w.failedPermanently(v, now) {
 		stall := workload.StallTimeout
-		if app.GetUpdating() { // the controller decides when an update has failed
+		if app.GetStatus().GetUpdating() { // the controller decides when an update has failed
 			stall += appplan.UpdateDeadline(app.GetSpec())
 		}
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
 			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s",
-				noun, w.name, v.GetHealthy(), v.GetDesired(), w.flags.Timeout,
+				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), w.flags.Timeout,
 				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
 			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s",
-				noun, w.name, v.GetHealthy(), v.GetDesired(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
@@ -179,10 +179,10 @@ func (w *appWait) check(v *argonv1.AppView, now time.Time) (bool, error) {
 
 // failedPermanently reports whether an instance has been failing long enough for the failure to
 // count as permanent.
-func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
-	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED &&
-			(!v.GetApp().GetUpdating() || v.GetApp().GetUpdatePaused()) {
+func (w *appWait) failedPermanently(v *argonv1.App, now time.Time) bool {
+	for _, m := range v.GetStatus().GetInstances() {
+		if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED &&
+			(!v.GetStatus().GetUpdating() || v.GetStatus().GetUpdatePaused()) {
 			if w.failingSince.IsZero() {
 				w.failingSince = now
 			}
@@ -193,40 +193,47 @@ func (w *appWait) failedPermanently(v *argonv1.AppView, now time.Time) bool {
 }
 
 // AtDesiredState reports whether all instances of a service are healthy, a job has ended, or a stopped app has no guest.
-func AtDesiredState(v *argonv1.AppView) bool {
-	app := v.GetApp()
-	if job := app.GetSpec().GetJob(); job != nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return app.GetRunEnded() != nil || job.GetSchedule() != ""
+func AtDesiredState(v *argonv1.App) bool {
+	app := v
+	if job := app.GetSpec().GetJob(); job != nil && app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return app.GetStatus().GetRunEnded() != nil || job.GetSchedule() != ""
 	}
-	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return v.GetHealthy() == v.GetDesired() && len(v.GetInstances()) == int(v.GetDesired())
+	if app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		return v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances() && len(v.GetStatus().GetInstances()) == int(v.GetStatus().GetDesiredInstances())
 	}
-	for _, m := range v.GetInstances() {
-		if m.GetMachine().GetAssignment().GetServerId() != "" {
+	for _, m := range v.GetStatus().GetInstances() {
+		if m.GetStatus().GetAssignedServerId() != "" {
 			return false
 		}
 	}
 	return true
 }
 
-func progressLine(v *argonv1.AppView) string {
+func progressLine(v *argonv1.App) string {
 	line := fmt.Sprintf("%s %s: %d of %d instances running",
-		record.AppNoun(v.GetApp()), v.GetApp().GetMeta().GetName(), v.GetHealthy(), v.GetDesired())
-	if v.GetApp().GetSpec().GetJob() != nil {
+		nounOf(v), v.GetMeta().GetName(), v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances())
+	if v.GetSpec().GetJob() != nil {
 		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed",
-			v.GetApp().GetMeta().GetName(), v.GetDone(), v.GetDesired(), v.GetHealthy(), v.GetFailed())
+			v.GetMeta().GetName(), v.GetStatus().GetDone(), v.GetStatus().GetDesiredInstances(), v.GetStatus().GetHealthy(), v.GetStatus().GetFailed())
 	}
-	if v.GetApp().GetUpdating() {
+	if v.GetStatus().GetUpdating() {
 		old := 0
-		for _, m := range v.GetInstances() {
-			if m.GetMachine().GetInstanceOf().GetRevision() != v.GetApp().GetRevision() {
+		for _, m := range v.GetStatus().GetInstances() {
+			if m.GetStatus().GetInstanceOf().GetRevision() != v.GetStatus().GetRevision() {
 				old++
 			}
 		}
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
-	if p := appplan.Blocker(v.GetApp()); p != "" {
+	if p := appplan.Blocker(v.GetStatus()); p != "" {
 		line += " (" + p + ")"
 	}
 	return line
+}
+
+func nounOf(v *argonv1.App) string {
+	if record.IsFileServer(v.GetSpec().GetTemplate()) {
+		return "share"
+	}
+	return "app"
 }

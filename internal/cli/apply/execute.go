@@ -150,13 +150,13 @@ func awaitedRevisions(
 		if d.GetKind() != "app" {
 			continue
 		}
-		res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: d.GetName()})
+		res, err := client.Get[*argonv1.App](ctx, c, d.GetName())
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return nil, err
 		}
-		app := res.GetApp().GetApp()
-		revisions[d.GetName()] = app.GetRevision()
-		if app.GetUpdatePaused() || app.GetFailedUpdate().GetRevision() == app.GetRevision() {
+		app := res
+		revisions[d.GetName()] = app.GetStatus().GetRevision()
+		if app.GetStatus().GetUpdatePaused() || app.GetStatus().GetFailedUpdate().GetRevision() == app.GetStatus().GetRevision() {
 			revisions[d.GetName()]++ // The files may replace the revision that has already failed.
 		}
 	}
@@ -191,6 +191,6 @@ func awaitAll(
 }
 
 func awaitsDependency(ctx context.Context, c *client.Client, name string) bool {
-	res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
-	return err == nil && res.GetApp().GetApp().GetWaitingFor() != ""
+	res, err := client.Get[*argonv1.App](ctx, c, name)
+	return err == nil && res.GetStatus().GetWaitingFor() != ""
 }

@@ -10,7 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/catalog"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
@@ -80,7 +80,7 @@ func prepareImages(
 ) (rest []*argonv1.ApplyStep, err error) {
 	var logins []*argonv1.ApplyStep
 	for _, s := range steps {
-		if s.GetResource().GetKind() == apply.KindRegistry {
+		if s.GetResource().GetKind() == catalog.KindRegistry {
 			logins = append(logins, s)
 		} else {
 			rest = append(rest, s)

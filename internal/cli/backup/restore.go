@@ -18,7 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/cli/store"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
@@ -152,7 +151,7 @@ func addDataOptions(sess *session.Session, cmd *cobra.Command) *argonv1.RestoreO
 	f.StringVar(&o.Store, "store", "", "create the volumes in this `STORE` (default: their former store, if it exists)")
 	f.Uint32Var(&o.Replicas, "replicas", 0, "give each volume `N` replicas (default: its former number)")
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&o.Replicas)
-	completion.Flag(sess, cmd, "store", store.Names)
+	completion.Flag(sess, cmd, "store", completion.Names[*argonv1.Store])
 	return o
 }
 

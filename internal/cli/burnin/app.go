@@ -11,6 +11,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	appcmd "github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/burnin/probe"
@@ -57,7 +58,7 @@ func (b *burnIn) createApp(ctx context.Context) error {
 	}
 	spec := appSpec()
 	spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: dataDir, SizeBytes: storageBytes}}
-	_, err := b.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: probeApp, Spec: spec})
+	_, _, err := client.Create(ctx, b.api, &argonv1.App{Meta: &argonv1.Meta{Name: probeApp}, Spec: spec})
 	return err
 }
 
@@ -83,20 +84,19 @@ func addressOf(m *argonv1.Machine) (netip.AddrPort, error) {
 func (b *burnIn) awaitInstance(ctx context.Context, app string, s *argonv1.Server) (t target, err error) {
 	var instance *argonv1.Machine
 	var problem string
-	req := &argonv1.WatchAppRequest{Name: app}
-	err = watch.Until(ctx, b.api.Apps.WatchApp, req, func(res *argonv1.WatchAppResponse) (bool, error) {
-		problem = res.GetApp().GetApp().GetProblem()
-		for _, v := range res.GetApp().GetInstances() {
-			if m := v.GetMachine(); m.GetInstanceOf().GetServerId() == s.GetMeta().GetId() {
+	err = watch.Resource(ctx, b.api, app, func(now *argonv1.App) (bool, error) {
+		problem = now.GetStatus().GetProblem()
+		for _, v := range now.GetStatus().GetInstances() {
+			if m := v; m.GetStatus().GetInstanceOf().GetServerId() == s.GetMeta().GetId() {
 				instance, problem = m, m.GetStatus().GetReason()
 			}
 		}
-		return record.Running(instance), nil
+		return client.IsRunning(instance), nil
 	})
 	if err != nil {
 		return t, fmt.Errorf("wait for the app's instance (%s): %w", problem, err)
 	}
-	t = target{server: nameOf(s), via: instance.GetInstanceOf()}
+	t = target{server: nameOf(s), via: instance.GetStatus().GetInstanceOf()}
 	if t.address, err = addressOf(instance); err != nil {
 		return t, err
 	}
@@ -264,11 +264,11 @@ func (b *burnIn) createShare(ctx context.Context, _ *result) error {
 	}
 	size := storageBytes + uint64(len(b.servers))*probe.FileSize
 	share := &argonv1.ShareSpec{SizeBytes: size, MemoryBytes: fileServerMemory}
-	if _, err := b.api.Shares.CreateShare(ctx, &argonv1.CreateShareRequest{Name: shareName, Spec: share}); err != nil {
+	if _, _, err := client.Create(ctx, b.api, &argonv1.Share{Meta: &argonv1.Meta{Name: shareName}, Spec: share}); err != nil {
 		return err
 	}
 	spec := appSpec()
 	spec.Template.Shares = []*argonv1.ShareMount{{Name: shareName, Path: dataDir}}
-	_, err = b.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: shareClient, Spec: spec})
+	_, _, err = client.Create(ctx, b.api, &argonv1.App{Meta: &argonv1.Meta{Name: shareClient}, Spec: spec})
 	return err
 }

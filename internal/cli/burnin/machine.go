@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/burnin/probe"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
@@ -50,18 +51,19 @@ func (b *burnIn) checkMachines(ctx context.Context, apps []target) {
 			b.check(ctx, g.server, "checkpoint", g.checkpointAndRestore) {
 			b.check(ctx, g.server, "live migration", migrate)
 		}
-		b.check(ctx, g.server, "machine removal", func(ctx context.Context, _ *result) error { return b.removeMachines(ctx) })
+		b.check(ctx, g.server, "machine removal", func(ctx context.Context, _ *result) error { return b.removeAll(ctx, "machine") })
 	}
 }
 
 func (g *guest) boot(ctx context.Context, r *result) error {
-	_, err := g.api.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{
-		Name: g.name, Image: diskImage, DiskBytes: storageBytes, On: g.server,
+	_, err := g.api.Resources.CreateResource(ctx, client.CreateRequest(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: g.name},
 		Spec: &argonv1.MachineSpec{
-			MemoryBytes: machineMemory, Priority: argonv1.Priority_PRIORITY_LOW,
+			Image: diskImage, DiskBytes: storageBytes, On: g.server, MemoryBytes: machineMemory,
+			Priority:  argonv1.Priority_PRIORITY_LOW,
 			Rebalance: argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER,
 		},
-	})
+	}))
 	if err != nil {
 		return err
 	}
@@ -80,10 +82,10 @@ func (g *guest) boot(ctx context.Context, r *result) error {
 // awaitRunning waits until the machine runs, and returns an error unless it does so on the server under test.
 func (g *guest) awaitRunning(ctx context.Context) (*argonv1.Machine, error) {
 	v, err := machine.Follow(ctx, g.api, g.name, cliflag.Wait{Timeout: g.timeout}, machine.UntilRunning(), func(string) {})
-	if err == nil && v.GetServerName() != g.server {
-		err = fmt.Errorf("the machine started on %s instead: check this server's free memory", v.GetServerName())
+	if err == nil && v.GetStatus().GetServerName() != g.server {
+		err = fmt.Errorf("the machine started on %s instead: check this server's free memory", v.GetStatus().GetServerName())
 	}
-	return v.GetMachine(), err
+	return v, err
 }
 
 func (g *guest) write(ctx context.Context, r *result) error {

@@ -4,16 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
-	"slices"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
-	"github.com/argon-cluster/argon/internal/cli/query"
 )
 
 // This file creates and removes the burn-in's project.
@@ -49,67 +46,27 @@ func (b *burnIn) removeProject(ctx context.Context) error {
 	if p.GetSpec().GetDescription() != marker {
 		return fmt.Errorf("project %s was not created by a burn-in, and is left alone", project)
 	}
-	for _, remove := range []func(context.Context) error{b.removeMachines, b.removeApps, b.removeData} {
-		if err := remove(ctx); err != nil {
+	for _, kind := range []string{"machine", "app", "share", "volume", "image"} {
+		if err := b.removeAll(ctx, kind); err != nil {
 			return command.WithAdvice(err, "retry with `argon cluster burn-in --clean`")
 		}
 	}
 	return client.Delete[*argonv1.Project](ctx, b.api, project)
 }
 
-// removeMachines also removes the machines' disks and checkpoints.
-func (b *burnIn) removeMachines(ctx context.Context) error {
-	list := client.All(ctx, b.api.Machines.ListMachines, &argonv1.ListMachinesRequest{},
-		(*argonv1.ListMachinesResponse).GetMachines)
-	return removeEach(ctx, list, b.api.Machines.RemoveMachine, func(v *argonv1.MachineView) *argonv1.RemoveMachineRequest {
-		return &argonv1.RemoveMachineRequest{Name: v.GetMachine().GetMeta().GetName(), Force: true, AcceptLoss: true}
-	})
-}
-
-// removeApps leaves the share's file server, which is listed as an app, to removeData.
-func (b *burnIn) removeApps(ctx context.Context) error {
-	apps := func(res *argonv1.ListAppsResponse) []*argonv1.AppView {
-		return slices.DeleteFunc(res.GetApps(), func(v *argonv1.AppView) bool { return record.IsShare(v.GetApp()) })
-	}
-	list := client.All(ctx, b.api.Apps.ListApps, &argonv1.ListAppsRequest{}, apps)
-	return removeEach(ctx, list, b.api.Apps.RemoveApp, func(v *argonv1.AppView) *argonv1.RemoveAppRequest {
-		return &argonv1.RemoveAppRequest{Name: v.GetApp().GetMeta().GetName(), Force: true, AcceptLoss: true}
-	})
-}
-
-func (b *burnIn) removeData(ctx context.Context) error {
-	_, err := b.api.Shares.RemoveShare(ctx, &argonv1.RemoveShareRequest{Name: shareName, AcceptLoss: true})
-	if !isGone(err) {
-		return err
-	}
-	volumes := client.All(ctx, b.api.Volumes.ListVolumes, &argonv1.ListVolumesRequest{},
-		(*argonv1.ListVolumesResponse).GetVolumes)
-	err = removeEach(ctx, volumes, b.api.Volumes.RemoveVolume, func(v *argonv1.VolumeView) *argonv1.RemoveVolumeRequest {
-		return &argonv1.RemoveVolumeRequest{Name: v.GetVolume().GetMeta().GetName(), AcceptLoss: true}
-	})
-	if err != nil {
-		return err
-	}
-	images := client.All(ctx, b.api.Images.ListImages, &argonv1.ListImagesRequest{},
-		(*argonv1.ListImagesResponse).GetImages)
-	return removeEach(ctx, images, b.api.Images.RemoveImage, func(i *argonv1.Image) *argonv1.RemoveImageRequest {
-		return &argonv1.RemoveImageRequest{Name: i.GetMeta().GetName()}
-	})
-}
-
-func removeEach[T, Req, Res any](
-	ctx context.Context, list iter.Seq2[T, error], remove func(context.Context, *Req) (*Res, error), request func(T) *Req,
-) error {
-	items, err := query.Collect(list)
-	if err != nil {
-		return err
-	}
-	for _, item := range items {
-		if _, err := remove(ctx, request(item)); !isGone(err) {
+func (b *burnIn) removeAll(ctx context.Context, kind string) error {
+	list, err := b.api.Resources.ListResources(ctx, &argonv1.ListResourcesRequest{Kind: kind})
+	for _, r := range list.GetResources() {
+		meta := schema.Unwrap(r).GetMeta()
+		if meta.GetManagedBy() != "" {
+			continue
+		}
+		req := &argonv1.DeleteResourceRequest{Kind: kind, Name: meta.GetName(), Force: true, AcceptLoss: true}
+		if _, err := b.api.Resources.DeleteResource(ctx, req); !isGone(err) {
 			return err
 		}
 	}
-	return nil
+	return err
 }
 
 // isGone reports whether the result of a removal means that the object no longer exists.

@@ -150,58 +150,51 @@ func runCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-func isBus(v *argonv1.AppView) bool {
-	return v.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()
+func isBus(v *argonv1.App) bool {
+	return v.GetSpec().GetTemplate().GetContainer().GetBus()
 }
 
-func buses(ctx context.Context, c *client.Client) (list []*argonv1.AppView, err error) {
-	for v, err := range client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps) {
-		if err != nil {
-			return nil, err
-		}
-		if isBus(v) {
-			list = append(list, v)
-		}
-	}
-	return list, nil
+func buses(ctx context.Context, c *client.Client) ([]*argonv1.App, error) {
+	req := &argonv1.ListResourcesRequest{Filter: map[string]string{"spec.template.container.bus": "true"}}
+	return client.Find[*argonv1.App](ctx, c, req)
 }
 
-func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.AppView, error) {
-	res, err := c.Apps.GetApp(ctx, &argonv1.GetAppRequest{Name: name})
-	if err == nil && !isBus(res.GetApp()) {
+func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.App, error) {
+	res, err := client.Get[*argonv1.App](ctx, c, name)
+	if err == nil && !isBus(res) {
 		err = fmt.Errorf("app %s is not a message bus: see `argon bus ls`", name)
 	}
-	return res.GetApp(), err
+	return res, err
 }
 
 func busNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := buses(ctx, c)
-	return completion.RecordNames(list, (*argonv1.AppView).GetApp), err
+	return completion.RecordNames(list, func(bus *argonv1.App) *argonv1.App { return bus }), err
 }
 
-var busColumns = []output.Column[*argonv1.AppView]{
-	{Name: "name", Value: func(v *argonv1.AppView) output.Cell { return output.Plain(v.GetApp().GetMeta().GetName()) }},
-	{Name: "state", Value: func(v *argonv1.AppView) output.Cell {
-		for _, m := range v.GetInstances() {
+var busColumns = []output.Column[*argonv1.App]{
+	{Name: "name", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	{Name: "state", Value: func(v *argonv1.App) output.Cell {
+		for _, m := range v.GetStatus().GetInstances() {
 			return app.InstanceSummary(m)
 		}
 		return output.Plain("")
 	}},
-	{Name: "server", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "server", Value: func(v *argonv1.App) output.Cell {
 		var at []string
-		for _, m := range v.GetInstances() {
-			at = append(at, m.GetServerName())
+		for _, m := range v.GetStatus().GetInstances() {
+			at = append(at, m.GetStatus().GetServerName())
 		}
 		return output.Plain(strings.Join(at, ","))
 	}},
-	{Name: "size", Value: func(v *argonv1.AppView) output.Cell {
+	{Name: "size", Value: func(v *argonv1.App) output.Cell {
 		var size uint64
-		for _, volume := range v.GetApp().GetSpec().GetVolumes() {
+		for _, volume := range v.GetSpec().GetVolumes() {
 			size += volume.GetSizeBytes()
 		}
 		return output.Plain(output.Bytes(size))
 	}},
-	{Name: "problem", Value: func(v *argonv1.AppView) output.Cell {
-		return output.Cell{Text: v.GetApp().GetProblem(), Color: output.Yellow}
+	{Name: "problem", Value: func(v *argonv1.App) output.Cell {
+		return output.Cell{Text: v.GetStatus().GetProblem(), Color: output.Yellow}
 	}},
 }

@@ -34,7 +34,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Short: "List checkpoints, optionally of one machine",
 		Example: `  argon checkpoint ls
   argon checkpoint ls web -o json | jq -r '.[].checkpoint.meta.name'`,
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
@@ -131,7 +131,7 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 		return output.Plain(output.Bytes(v.GetCheckpoint().GetMemoryBytes()))
 	}},
 	{Name: "cpus", Value: func(v *argonv1.CheckpointView) output.Cell {
-		return output.Number(record.AsStarted(v.GetCheckpoint().GetMachine()).GetSpec().GetCpus())
+		return output.Number(v.GetCheckpoint().GetCpus())
 	}},
 	{Name: "platform", Value: func(v *argonv1.CheckpointView) output.Cell {
 		p := v.GetCheckpoint().GetPlatform()

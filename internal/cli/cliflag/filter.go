@@ -84,3 +84,14 @@ func ParseEnum[E protoreflect.Enum](word, known string) (E, error) {
 	}
 	return e, nil
 }
+
+// Filter returns the value of ListResourcesRequest.filter for the flags that were given. paths maps a flag to its field.
+func Filter(cmd *cobra.Command, paths map[string]string) map[string]string {
+	filter := map[string]string{}
+	for flag, path := range paths {
+		if value := cmd.Flag(flag).Value.String(); value != "" {
+			filter[path] = value
+		}
+	}
+	return filter
+}

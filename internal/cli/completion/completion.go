@@ -84,17 +84,6 @@ func ServerNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return RecordNames(list, (*argonv1.ServerView).GetServer), err
 }
 
-func ImageNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
-	return RecordNames(list, func(i *argonv1.Image) *argonv1.Image { return i }), err
-}
-
-func VolumeNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, &argonv1.ListVolumesRequest{},
-		(*argonv1.ListVolumesResponse).GetVolumes))
-	return RecordNames(list, (*argonv1.VolumeView).GetVolume), err
-}
-
 // SnapshotPaths lists snapshots as VOLUME/NAME.
 func SnapshotPaths(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, &argonv1.ListSnapshotsRequest{},
@@ -125,12 +114,6 @@ func ClientNames(ctx context.Context, c *client.Client) ([]string, error) {
 		}
 	}
 	return names, err
-}
-
-func MachineNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, &argonv1.ListMachinesRequest{},
-		(*argonv1.ListMachinesResponse).GetMachines))
-	return RecordNames(list, (*argonv1.MachineView).GetMachine), err
 }
 
 // RecordNames returns the names of a list of records or views.
@@ -180,16 +163,6 @@ func CheckpointNames(ctx context.Context, c *client.Client) ([]string, error) {
 	list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, &argonv1.ListCheckpointsRequest{},
 		(*argonv1.ListCheckpointsResponse).GetCheckpoints))
 	return RecordNames(list, (*argonv1.CheckpointView).GetCheckpoint), err
-}
-
-func AppNames(ctx context.Context, c *client.Client) ([]string, error) {
-	list, err := query.Collect(client.All(ctx, c.Apps.ListApps, &argonv1.ListAppsRequest{}, (*argonv1.ListAppsResponse).GetApps))
-	return RecordNames(list, (*argonv1.AppView).GetApp), err
-}
-
-func ShareNames(ctx context.Context, c *client.Client) ([]string, error) {
-	all, err := query.Collect(client.All(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{}, (*argonv1.ListSharesResponse).GetShares))
-	return RecordNames(all, func(v *argonv1.ShareView) *argonv1.ShareView { return v }), err
 }
 
 // Names lists the names of the resources for shell

@@ -84,7 +84,7 @@ type demo struct {
 	firstRun string
 	// share is the share as it was created, and ledger watches its clients. Both are nil if this
 	// host cannot serve shares.
-	share  *argonv1.ShareView
+	share  *argonv1.Share
 	ledger *ledgerWatch
 }
 
@@ -199,16 +199,18 @@ func (d *demo) importGuest(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("image %s, %s", demoImage, output.Bytes(image.GetSizeBytes())), nil
+	return fmt.Sprintf("image %s, %s", demoImage, output.Bytes(image.GetStatus().GetSizeBytes())), nil
 }
 
 func (d *demo) create(ctx context.Context) (string, error) {
-	_, err := d.api.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{
-		Name: demoMachine, Image: demoImage, Replicas: 2, On: d.share.GetFileServer().GetServerName(), Spec: &argonv1.MachineSpec{
-			MemoryBytes: demoMemory,
-			Ports:       []*argonv1.PublishedPort{{ClusterPort: demoPort, GuestPort: guestPort}},
+	_, err := d.api.Resources.CreateResource(ctx, client.CreateRequest(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: demoMachine},
+		Spec: &argonv1.MachineSpec{
+			Image: demoImage, Replicas: 2,
+			On: d.share.GetStatus().GetFileServer().GetStatus().GetServerName(), MemoryBytes: demoMemory,
+			Ports: []*argonv1.PublishedPort{{ClusterPort: demoPort, GuestPort: guestPort}},
 		},
-	})
+	}))
 	if err != nil {
 		return "", err
 	}
@@ -216,11 +218,11 @@ func (d *demo) create(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if d.home, err = d.cluster.Server(v.GetServerName()); err != nil {
+	if d.home, err = d.cluster.Server(v.GetStatus().GetServerName()); err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("machine %s runs on %s (%s)",
-		demoMachine, d.home.Name, record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration())), d.chooseObserver()
+		demoMachine, d.home.Name, record.FormatEnum(v.GetStatus().GetAcceleration())), d.chooseObserver()
 }
 
 // chooseObserver switches the API client to a server other than the one that will be killed.
@@ -262,15 +264,15 @@ func (d *demo) kill(ctx context.Context) (string, error) {
 
 func (d *demo) failover(ctx context.Context) (string, error) {
 	elsewhere := machine.UntilRunning()
-	elsewhere.Reached = func(m *argonv1.Machine) bool { return record.Running(m) && m.GetStatus().GetStarts() > 1 }
+	elsewhere.Reached = func(m *argonv1.Machine) bool { return client.IsRunning(m) && m.GetStatus().GetStarts() > 1 }
 	v, err := machine.Follow(ctx, d.api, demoMachine, cliflag.Wait{Timeout: demoTimeout}, elsewhere, func(string) {})
 	if err != nil {
 		return "", err
 	}
-	if v.GetServerName() == d.home.Name {
+	if v.GetStatus().GetServerName() == d.home.Name {
 		return "", fmt.Errorf("machine %s is still reported as running on server %s, which was killed", demoMachine, d.home.Name)
 	}
-	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill", demoMachine, v.GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
+	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill", demoMachine, v.GetStatus().GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
 }
 
 func (d *demo) countAgain(ctx context.Context) (string, error) {

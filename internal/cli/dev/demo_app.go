@@ -59,7 +59,7 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		if s.GetSingleton() {
 			s.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: demoDBPort, GuestPort: guestPort}}
 		}
-		if _, err := d.api.Apps.CreateApp(ctx, &argonv1.CreateAppRequest{Name: name, Spec: s}); err != nil {
+		if _, _, err := client.Create(ctx, d.api, &argonv1.App{Meta: &argonv1.Meta{Name: name}, Spec: s}); err != nil {
 			return err
 		}
 		_, err := d.appAtDesiredState(ctx, name)
@@ -87,16 +87,16 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 // appAtDesiredState waits until all of an app's instances run on live servers, and returns the
 // names of those servers.
 func (d *demo) appAtDesiredState(ctx context.Context, name string) (where string, err error) {
-	err = watch.Until(ctx, d.api.Apps.WatchApp, &argonv1.WatchAppRequest{Name: name}, func(res *argonv1.WatchAppResponse) (bool, error) {
+	err = watch.Resource(ctx, d.api, name, func(now *argonv1.App) (bool, error) {
 		var on []string
-		for _, m := range res.GetApp().GetInstances() {
-			if !d.killed.IsZero() && m.GetServerName() == d.home.Name {
+		for _, m := range now.GetStatus().GetInstances() {
+			if !d.killed.IsZero() && m.GetStatus().GetServerName() == d.home.Name {
 				return false, nil
 			}
-			on = append(on, m.GetServerName())
+			on = append(on, m.GetStatus().GetServerName())
 		}
 		where = strings.Join(on, ", ")
-		return app.AtDesiredState(res.GetApp()), nil
+		return app.AtDesiredState(now), nil
 	})
 	return where, err
 }

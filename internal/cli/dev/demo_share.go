@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -33,16 +34,19 @@ func (d *demo) createShare(ctx context.Context) (seen string, err error) {
 	if able, err := d.allServersHave(ctx, record.CapContainers, record.CapNFSServer); err != nil || !able || !devcluster.HasNetns() {
 		return "skipped: requires root, runc, nfs-ganesha-vfs and xfsprogs", err
 	}
-	req := &argonv1.CreateShareRequest{Name: demoShare, Spec: &argonv1.ShareSpec{SizeBytes: demoShareBytes, Replicas: 3}}
-	if _, err := d.api.Shares.CreateShare(ctx, req); err != nil {
+	req := &argonv1.Share{
+		Meta: &argonv1.Meta{Name: demoShare},
+		Spec: &argonv1.ShareSpec{SizeBytes: demoShareBytes, Replicas: 3},
+	}
+	if _, _, err := client.Create(ctx, d.api, req); err != nil {
 		return "", err
 	}
 	if _, err := d.appAtDesiredState(ctx, demoShare); err != nil {
 		return "", err
 	}
-	res, err := d.api.Shares.GetShare(ctx, &argonv1.GetShareRequest{Name: demoShare})
-	d.share = res.GetShare()
-	return fmt.Sprintf("share %s is served by %s", demoShare, d.share.GetFileServer().GetServerName()), err
+	res, err := client.Get[*argonv1.Share](ctx, d.api, demoShare)
+	d.share = res
+	return fmt.Sprintf("share %s is served by %s", demoShare, d.share.GetStatus().GetFileServer().GetStatus().GetServerName()), err
 }
 
 // createWriters starts the share's clients on servers that will survive.
@@ -70,14 +74,17 @@ func (d *demo) shareFiles(ctx context.Context) (string, error) {
 
 // startWriter creates a machine that mounts the share and runs the ledger program on it.
 func (d *demo) startWriter(ctx context.Context, name string, on *devcluster.Server) error {
-	address, err := netip.ParseAddr(d.share.GetAddresses()[0])
+	address, err := netip.ParseAddr(d.share.GetStatus().GetAddresses()[0])
 	if err != nil {
 		return fmt.Errorf("parse the address of share %s: %w", demoShare, err)
 	}
-	_, err = d.api.Machines.CreateMachine(ctx, &argonv1.CreateMachineRequest{
-		Name: name, Image: demoImage, Replicas: 2, On: on.Name,
-		Spec: &argonv1.MachineSpec{MemoryBytes: demoMemory, Shares: []*argonv1.ShareMount{{Name: demoShare}}},
-	})
+	_, err = d.api.Resources.CreateResource(ctx, client.CreateRequest(&argonv1.Machine{
+		Meta: &argonv1.Meta{Name: name},
+		Spec: &argonv1.MachineSpec{
+			Image: demoImage, Replicas: 2, On: on.Name, MemoryBytes: demoMemory,
+			Shares: []*argonv1.ShareMount{{Name: demoShare}},
+		},
+	}))
 	if err != nil {
 		return err
 	}

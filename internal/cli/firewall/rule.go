@@ -45,8 +45,8 @@ func (r *ruleFlags) add(sess *session.Session, cmd *cobra.Command) {
 		"rule priority; rules with lower numbers are evaluated first (default: after all other rules)")
 	cmd.MarkFlagsMutuallyExclusive("allow", "deny")
 	completion.Words(cmd, "protocol", "tcp", "udp", "icmp")
-	completion.Flag(sess, cmd, "from", completion.MachineNames)
-	completion.Flag(sess, cmd, "to", completion.MachineNames)
+	completion.Flag(sess, cmd, "from", completion.Names[*argonv1.Machine])
+	completion.Flag(sess, cmd, "to", completion.Names[*argonv1.Machine])
 }
 
 // read sets the fields of the spec that are not bound to a flag.

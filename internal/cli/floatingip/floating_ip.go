@@ -39,7 +39,7 @@ func addTarget(sess *session.Session, cmd *cobra.Command) *argonv1.FloatingIPSpe
 	spec := &argonv1.FloatingIPSpec{}
 	to := cmd.Flags().String("to", "",
 		"target machine and ports, as `MACHINE[:PORT[/udp],...]`; without ports, all traffic is forwarded")
-	completion.Flag(sess, cmd, "to", completion.MachineNames)
+	completion.Flag(sess, cmd, "to", completion.Names[*argonv1.Machine])
 	cmd.PreRunE = func(*cobra.Command, []string) (err error) {
 		spec.To, err = parseTarget(*to)
 		return err

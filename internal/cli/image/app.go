@@ -12,7 +12,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/image"
@@ -69,11 +68,11 @@ func (a AppSource) resolveReference(ctx context.Context, sess *session.Session, 
 	if res.GetImported() {
 		imported = name
 	}
-	if a.Format == image.App || res.GetImage().GetSourceFormat() == string(a.Format) {
+	if a.Format == image.App || res.GetImage().GetStatus().GetSourceFormat() == string(a.Format) {
 		return name, imported, nil
 	}
 	// A machine's disk is built once from each container image.
-	if disk, err := WithDigest(ctx, c, a.Format, "sha256:"+res.GetImage().GetSha256()); disk != "" || err != nil {
+	if disk, err := WithDigest(ctx, c, a.Format, "sha256:"+res.GetImage().GetStatus().GetSha256()); disk != "" || err != nil {
 		return disk, "", err
 	}
 	a.Source = image.ClusterScheme + name
@@ -82,9 +81,9 @@ func (a AppSource) resolveReference(ctx context.Context, sess *session.Session, 
 
 // WithDigest returns the name of an image with the given format and source digest, or "".
 func WithDigest(ctx context.Context, c *client.Client, format image.Format, digest string) (string, error) {
-	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+	list, err := client.List[*argonv1.Image](ctx, c, "", nil)
 	for _, i := range list {
-		if i.GetSourceDigest() == digest && i.GetSourceFormat() == string(format) && !i.GetRemoving() {
+		if i.GetStatus().GetSourceDigest() == digest && i.GetStatus().GetSourceFormat() == string(format) && !i.GetMeta().GetDeleting() {
 			return i.GetMeta().GetName(), nil
 		}
 	}
@@ -97,7 +96,7 @@ func RemoveUnused(ctx context.Context, sess *session.Session, c *client.Client, 
 	if name == "" {
 		return
 	}
-	_, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name})
+	_, err := c.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "image", Name: name})
 	if err == nil { // An error means that the image is in use.
 		fmt.Fprintf(sess.Err, "unused image %s removed\n", name)
 	}

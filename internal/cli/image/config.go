@@ -21,12 +21,12 @@ func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
 			})
 		}
 	}
-	c := i.GetConfig()
+	c := i.GetStatus().GetConfig()
 	var labels []string
 	for _, key := range slices.Sorted(maps.Keys(c.GetLabels())) {
 		labels = append(labels, key+"="+c.GetLabels()[key])
 	}
-	add("source digest", i.GetSourceDigest())
+	add("source digest", i.GetStatus().GetSourceDigest())
 	add("entrypoint", quoteWords(c.GetEntrypoint()...))
 	add("command", quoteWords(c.GetCommand()...))
 	add("user", quoteWords(c.GetUser()))
@@ -41,11 +41,11 @@ func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
 	}
 	add("labels", quoteWords(labels...))
 	add("warnings", strings.Join(c.GetWarnings(), "; "))
-	if i.GetAutomatic() {
+	if i.GetStatus().GetAutomatic() {
 		add("retention", "removed after 24 hours without use")
 	}
-	if i.GetUnusedSince() != nil {
-		add("unused since", output.Time(i.GetUnusedSince()))
+	if i.GetStatus().GetUnusedSince() != nil {
+		add("unused since", output.Time(i.GetStatus().GetUnusedSince()))
 	}
 	return columns
 }

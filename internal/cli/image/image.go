@@ -86,7 +86,7 @@ memory size and vCPU count become the defaults for new machines.
 		if err != nil {
 			return err
 		}
-		sess.Warn(image.GetConfig().GetWarnings())
+		sess.Warn(image.GetStatus().GetConfig().GetWarnings())
 		return output.PrintOne(sess.Out, *f, image, imageColumns(sess))
 	})
 	return cmd
@@ -166,11 +166,12 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Args:    command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListImagesRequest{}
+	req := &argonv1.ListResourcesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only images that `SERVER` has or is fetching")
+	cliflag.AddServerFilter(sess, cmd, new(string), "list only images that `SERVER` has or is fetching")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Images.ListImages, req, (*argonv1.ListImagesResponse).GetImages))
+		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.servers"})
+		list, err := client.Find[*argonv1.Image](ctx, c, req)
 		if err != nil {
 			return err
 		}
@@ -185,11 +186,11 @@ func showCommand(sess *session.Session) *cobra.Command {
 		Short:             "Show an image, its configuration and the servers that store it",
 		Example:           "  argon image show debian",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Image]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.Image](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
@@ -197,8 +198,8 @@ func showCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res.GetImage(), imageColumns(sess),
-			append(imageDetails(servers), configDetails(res.GetImage())...))
+		return output.ShowOne(sess.Out, *f, res, imageColumns(sess),
+			append(imageDetails(servers), configDetails(res)...))
 	})
 	return cmd
 }
@@ -209,7 +210,7 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 	return []output.Column[image]{
 		{Name: "on servers", Value: func(i image) output.Cell {
 			var on []string
-			for _, c := range i.GetCopies() {
+			for _, c := range i.GetStatus().GetCopies() {
 				name := cmp.Or(servers[c.GetServerId()], c.GetServerId())
 				if !c.GetReady() {
 					name += " (copying)"
@@ -219,10 +220,10 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 			return output.Plain(strings.Join(on, ", "))
 		}},
 		{Name: "architecture", Value: func(i image) output.Cell {
-			return output.Plain(cmp.Or(record.FormatArchitectures(i.GetArchitectures()), "unknown"))
+			return output.Plain(cmp.Or(record.FormatArchitectures(i.GetStatus().GetArchitectures()), "unknown"))
 		}},
-		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetHints())) }},
-		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()) }},
+		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetStatus().GetHints())) }},
+		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSha256()) }},
 		{Name: "created", Value: func(i image) output.Cell { return output.Plain(output.Time(i.GetMeta().GetCreated())) }},
 		{Name: "id", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetId()) }},
 	}
@@ -250,20 +251,22 @@ func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 	type image = *argonv1.Image
 	return []output.Column[image]{
 		{Name: "name", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetName()) }},
-		{Name: "size", Value: func(i image) output.Cell { return output.Plain(output.Bytes(i.GetSizeBytes())) }},
-		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetSourceFormat()) }},
+		{Name: "size", Value: func(i image) output.Cell { return output.Plain(output.Bytes(i.GetStatus().GetSizeBytes())) }},
+		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSourceFormat()) }},
 		{Name: "replicas", Value: func(i image) output.Cell {
 			ready := 0
-			for _, c := range i.GetCopies() {
+			for _, c := range i.GetStatus().GetCopies() {
 				if c.GetReady() {
 					ready++
 				}
 			}
 			return output.Number(ready)
 		}},
-		{Name: "sha256", Value: func(i image) output.Cell { return output.Plain(i.GetSha256()[:min(len(i.GetSha256()), 12)]) }},
-		output.Text("tags", func(i image) string { return strings.Join(i.GetTags(), ",") }),
-		{Name: "source", Value: func(i image) output.Cell { return output.Plain(i.GetSource()) }},
+		{Name: "sha256", Value: func(i image) output.Cell {
+			return output.Plain(i.GetStatus().GetSha256()[:min(len(i.GetStatus().GetSha256()), 12)])
+		}},
+		output.Text("tags", func(i image) string { return strings.Join(i.GetStatus().GetTags(), ",") }),
+		{Name: "source", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSource()) }},
 		{Name: "age", Value: func(i image) output.Cell { return output.Plain(output.Age(sess.Now(), i.GetMeta().GetCreated())) }},
 	}
 }
@@ -278,17 +281,17 @@ func removeCommand(sess *session.Session) *cobra.Command {
 background if this command is interrupted.`,
 		Example:           "  argon image rm debian\n  argon image rm debian --flatten",
 		Args:              command.TakesSome("NAME"),
-		ValidArgsFunction: completion.Each(sess, completion.ImageNames),
+		ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Image]),
 	}
 	cmd.Flags().BoolVar(&flatten, "flatten", false, "first make the volumes that were cloned from the image independent of it")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait for volumes to be flattened")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		for _, name := range args {
 			err := watch.RemoveBase(ctx, sess, c, "image "+name, noWait, func() ([]string, error) {
-				res, err := c.Images.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: name, Flatten: flatten})
+				res, err := c.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "image", Name: name, Flatten: flatten})
 				return res.GetWaitsFor(), err
 			}, func() (bool, error) {
-				_, err := c.Images.GetImage(ctx, &argonv1.GetImageRequest{Name: name})
+				_, err := client.Get[*argonv1.Image](ctx, c, name)
 				return watch.IsNotFound(err)
 			})
 			if err != nil {

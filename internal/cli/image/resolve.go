@@ -8,7 +8,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/image/fetch"
@@ -26,14 +25,14 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 	if !isImageSource(image) {
 		return image, nil
 	}
-	list, err := query.Collect(client.All(ctx, c.Images.ListImages, &argonv1.ListImagesRequest{}, (*argonv1.ListImagesResponse).GetImages))
+	list, err := client.List[*argonv1.Image](ctx, c, "", nil)
 	if err != nil {
 		return "", err
 	}
 	name := fetch.ImageName(image)
 	for _, i := range list {
 		if i.GetMeta().GetName() == name {
-			return "", fmt.Errorf("machine create: image %s already exists, imported from %s: %s", name, i.GetSource(), ConflictHint(name))
+			return "", fmt.Errorf("machine create: image %s already exists, imported from %s: %s", name, i.GetStatus().GetSource(), ConflictHint(name))
 		}
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name}

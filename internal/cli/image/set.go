@@ -15,7 +15,7 @@ import (
 )
 
 func setCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.SetImageRequest{}
+	spec := &argonv1.ImageSpec{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change an image's replica count",
@@ -24,19 +24,18 @@ and removed in the background. A server whose volumes read from the image always
 keeps its replica.`,
 		Example:           "  argon image set debian --replicas 3",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.ImageNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Image]),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of the image: 1, 2 or 3")
+	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "number of replicas of the image: 1, 2 or 3")
 	cmd.MarkFlagsOneRequired("replicas")
-	cmd.PreRunE = cliflag.CheckChangedReplicas(&req.Replicas)
+	cmd.PreRunE = cliflag.CheckChangedReplicas(&spec.Replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name = args[0]
-		res, err := c.Images.SetImage(ctx, req)
+		res, err := client.Set[*argonv1.Image](ctx, c, &client.Change{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
-		return output.PrintOne(sess.Out, *f, res.GetImage(), imageColumns(sess))
+		return output.PrintOne(sess.Out, *f, res.GetResource().GetImage(), imageColumns(sess))
 	})
 	return cmd
 }

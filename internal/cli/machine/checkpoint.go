@@ -25,7 +25,7 @@ the server's kernel supports it, memory is saved while the machine runs (see
 argon checkpoint show). The checkpoint can be resumed on any server.`,
 		Example:           "  argon machine checkpoint web\n  argon machine checkpoint web --name before-upgrade",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&name, "name", "", "name of the checkpoint (default: the machine's name and the time)")
@@ -49,7 +49,7 @@ server. argon machine resume continues it from the same point, on any server. If
 the suspend fails, the machine keeps running.`,
 		Example:           "  argon machine suspend web",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -75,7 +75,7 @@ checkpoint is verified before anything is changed.`,
 		Example: `  argon machine resume web
   argon machine resume web --from before-upgrade --on s2`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)

@@ -34,7 +34,7 @@ keeps the source's hostname and addresses.`,
   argon machine clone db db-test --stopped
   argon machine clone web web-test --checkpoint before-upgrade`,
 		Args:              command.Takes("NAME", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)

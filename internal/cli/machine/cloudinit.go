@@ -93,7 +93,7 @@ keys and host keys.`,
   argon machine cloud-init web --user-data web.yaml
   argon machine cloud-init web --none`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	boot.add(cmd)
@@ -114,7 +114,7 @@ keys and host keys.`,
 			return err
 		}
 		when := "when it starts"
-		if res.GetMachine().GetMachine().GetAssignment().GetServerId() != "" {
+		if res.GetMachine().GetStatus().GetAssignedServerId() != "" {
 			when = "at its next start; it is running now"
 		}
 		fmt.Fprintf(sess.Err, "machine %s: the change takes effect %s\n", args[0], when)

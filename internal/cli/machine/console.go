@@ -30,7 +30,7 @@ stopped, its last output is shown. Press ctrl-] to detach. Without a terminal,
 the command copies standard input to the console and runs until interrupted.`,
 		Example:           "  argon machine console web\n  argon machine console web </dev/null | grep login:",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			err := console(ctx, sess, c, args[0])
 			if connect.CodeOf(err) != connect.CodeFailedPrecondition || !printRetainedLog(ctx, sess, c, args[0]) {

@@ -68,9 +68,9 @@ func (k *consoleLink) open(ctx context.Context) error {
 
 // isStarting reports whether the machine is about to run, and describes its progress.
 func (k *consoleLink) isStarting(ctx context.Context) (why string, waits bool) {
-	res, err := k.client.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: k.name})
-	m := res.GetMachine().GetMachine()
-	if err != nil || !record.ToRun(m) || record.HasGuest(m) {
+	res, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
+	m := res
+	if err != nil || !client.ShouldRun(m) || record.GuestIn(client.State(m)) {
 		return "", false
 	}
 	return cmp.Or(m.GetStatus().GetReason(), record.FormatEnum(m.GetStatus().GetState())), true
@@ -145,14 +145,14 @@ func (k *consoleLink) reconnect(ctx context.Context) bool {
 			return false
 		case <-time.After(watch.PollInterval):
 		}
-		res, err := k.client.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: k.name})
-		m := res.GetMachine().GetMachine()
+		res, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
+		m := res
 		switch {
 		case err != nil && !watch.IsTransient(err):
 			return false
-		case err == nil && !record.ToRun(m):
+		case err == nil && !client.ShouldRun(m):
 			return false
-		case err == nil && record.Running(m) && k.open(ctx) == nil:
+		case err == nil && client.IsRunning(m) && k.open(ctx) == nil:
 			return true
 		}
 	}

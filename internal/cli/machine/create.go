@@ -8,8 +8,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -56,7 +58,7 @@ networks (see "argon network"), or --network user to join none.`,
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
 	wait.Add(cmd)
-	var req *argonv1.CreateMachineRequest
+	var req *argonv1.Machine
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
 		req, err = flags.request(cmd, args[0])
 		return err
@@ -67,7 +69,7 @@ networks (see "argon network"), or --network user to join none.`,
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
+		return showNew(ctx, sess, c, res.GetResource().GetMachine(), req.GetSpec().GetStopped(), wait, *f)
 	})
 	command.GroupFlags(cmd, flagGroups)
 	return cmd
@@ -76,18 +78,18 @@ networks (see "argon network"), or --network user to join none.`,
 // showNew prints a newly created machine. It first waits for the machine to run, unless the machine
 // was created in the stopped state.
 func showNew(
-	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.MachineView, stopped bool,
+	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.Machine, stopped bool,
 	wait cliflag.Wait, f output.Format,
 ) error {
-	if stopped || v.GetMachine().GetSpec().GetTemplate() {
+	if stopped || v.GetSpec().GetTemplate() {
 		return printMachine(sess, f, v)
 	}
-	return waitAndPrint(ctx, sess, c, v.GetMachine().GetMeta().GetName(), wait, UntilRunning(), f)
+	return waitAndPrint(ctx, sess, c, v.GetMeta().GetName(), wait, UntilRunning(), f)
 }
 
 // createFlags holds the flags that define a new machine.
 type createFlags struct {
-	req              argonv1.CreateMachineRequest // fields that need no parsing
+	req              argonv1.Machine // fields that need no parsing
 	spec             specFlags
 	disk             cliflag.WholeSize
 	volumes, ports   []string
@@ -99,48 +101,49 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.disk = cliflag.DiskSize()
 	c.addCommon(sess, cmd)
 	flags := cmd.Flags()
-	flags.StringVar(&c.req.Image, "image", "",
+	flags.StringVar(&c.req.Spec.Image, "image", "",
 		"image for the boot disk, as `NAME|FILE|URL`; a value that contains a slash is treated as a file or URL and imported first")
 	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a plain number means GiB (default: the image's size)")
 	flags.StringArrayVar(&c.volumes, "volume", nil, "attach an existing volume (repeatable; the first is the boot disk)")
-	flags.StringVar(&c.req.Cd, "cdrom", "",
+	flags.StringVar(&c.req.Spec.Cd, "cdrom", "",
 		"insert the ISO `IMAGE` into the CD drive; with --disk and no --image, the disk is empty and the machine boots from the CD")
-	flags.StringVar(&c.req.Floppy, "floppy", "",
+	flags.StringVar(&c.req.Spec.Floppy, "floppy", "",
 		"insert `IMAGE` into the floppy drive; with --disk and no --image, the disk is empty and the machine boots from the floppy")
-	completion.Flag(sess, cmd, "floppy", completion.ImageNames)
+	completion.Flag(sess, cmd, "floppy", completion.Names[*argonv1.Image])
 	flags.StringArrayVar(&c.shares, "share", nil,
 		"mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/mnt/home (repeatable)")
 	c.boot.add(cmd)
-	completion.Flag(sess, cmd, "image", completion.ImageNames)
-	completion.Flag(sess, cmd, "cdrom", completion.ImageNames)
-	completion.Flag(sess, cmd, "volume", completion.VolumeNames)
+	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
+	completion.Flag(sess, cmd, "cdrom", completion.Names[*argonv1.Image])
+	completion.Flag(sess, cmd, "volume", completion.Names[*argonv1.Volume])
 }
 
 // addCommon adds the flags that do not depend on the boot source.
 func (c *createFlags) addCommon(sess *session.Session, cmd *cobra.Command) {
-	c.spec = defaultSpec()
+	c.spec, c.req.Meta, c.req.Spec = defaultSpec(), &argonv1.Meta{}, &argonv1.MachineSpec{}
 	c.spec.add(cmd)
 	flags := cmd.Flags()
-	flags.Uint32Var(&c.req.Replicas, "replicas", 0, "number of replicas of the boot disk in the mirror: 1, 2 or 3 (default 2)")
+	flags.Uint32Var(&c.req.Spec.Replicas, "replicas", 0, "number of replicas of the boot disk in the mirror: 1, 2 or 3 (default 2)")
 	workload.AddPublish(cmd, &c.ports)
-	cliflag.AddStorage(cmd, &c.req.Storage)
+	cliflag.AddStorage(cmd, &c.req.Spec.Storage)
 	addNetworks(sess, cmd, &c.networks)
-	cliflag.AddLabels(cmd, &c.req.Labels)
-	cliflag.AddProtection(cmd, &c.req.DeletionProtection)
-	flags.StringVar(&c.req.On, "on", "", "`SERVER` on which the machine first starts (default: chosen by the cluster)")
+	cliflag.AddLabels(cmd, &c.req.Meta.Labels)
+	cliflag.AddProtection(cmd, &c.req.Meta.DeletionProtection)
+	flags.StringVar(&c.req.Spec.On, "on", "", "`SERVER` on which the machine first starts (default: chosen by the cluster)")
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
-	flags.BoolVar(&c.req.Stopped, "stopped", false, "do not start the machine")
+	flags.BoolVar(&c.req.Spec.Stopped, "stopped", false, "do not start the machine")
 }
 
 // request builds the request from the flags. Where a flag was not set, the default comes from the
 // image (see MachineHints).
-func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateMachineRequest, error) {
+func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.Machine, error) {
 	req := &c.req
-	req.Name, req.DiskBytes = name, c.disk.Bytes
-	var err error
-	if req.Spec, _, err = c.spec.read(cmd); err != nil {
+	req.Meta.Name, req.Spec.DiskBytes = name, c.disk.Bytes
+	settings, _, err := c.spec.read(cmd)
+	if err != nil {
 		return nil, err
 	}
+	proto.Merge(req.Spec, settings)
 	req.Spec.VolumeIds = c.volumes
 	if req.Spec.Ports, err = workload.ParsePorts(c.ports); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
@@ -157,33 +160,33 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.CreateM
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	switch {
-	case req.GetImage() == "" && len(c.volumes) == 0 &&
-		req.GetCd()+req.GetFloppy()+req.GetSpec().GetDirectBoot().GetKernel() == "" &&
+	case req.GetSpec().GetImage() == "" && len(c.volumes) == 0 &&
+		req.GetSpec().GetCd()+req.GetSpec().GetFloppy()+req.GetSpec().GetDirectBoot().GetKernel() == "" &&
 		!hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0):
 		return nil, command.Usagef(cmd, "nothing to boot from: specify --image, --volume or --cdrom")
 	case c.spec.cpus == 0 || c.spec.memory.Bytes == 0:
 		return nil, command.Usagef(cmd, "--cpus and --memory must be greater than zero")
 	}
-	return req, cliflag.CheckReplicas(cmd, req.GetReplicas())
+	return req, cliflag.CheckReplicas(cmd, req.GetSpec().GetReplicas())
 }
 
 // create creates a machine whose image may be a name, a file or a URL.
 func create(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest,
-) (_ *argonv1.CreateMachineResponse, err error) {
-	if url := req.GetImage(); strings.Contains(url, "://") {
-		req.Image = ""
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine,
+) (_ *argonv1.CreateResourceResponse, err error) {
+	if url := req.GetSpec().GetImage(); strings.Contains(url, "://") {
+		req.Spec.Image = ""
 		return createFromURL(ctx, sess, c, req, url)
 	}
-	if req.Image, err = image.Resolve(ctx, sess, c, req.GetImage()); err != nil {
+	if req.Spec.Image, err = image.Resolve(ctx, sess, c, req.GetSpec().GetImage()); err != nil {
 		return nil, err
 	}
-	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetName(), c.Machines.CreateMachine, req)
+	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
 }
 
 func createFromURL(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, url string,
-) (*argonv1.CreateMachineResponse, error) {
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, url string,
+) (*argonv1.CreateResourceResponse, error) {
 	stream, err := c.Machines.CreateMachineFromUrl(ctx, &argonv1.CreateMachineFromUrlRequest{Machine: req, Url: url})
 	if err != nil {
 		return nil, err
@@ -200,10 +203,10 @@ func createFromURL(
 	if stream.Msg().GetImported() {
 		fmt.Fprintf(sess.Err, "image %s imported\n", stream.Msg().GetImage())
 	}
-	defer sess.StartProgress("creating machine " + req.GetName()).Stop()
-	var res *argonv1.CreateMachineResponse
+	defer sess.StartProgress("creating machine " + req.GetMeta().GetName()).Stop()
+	var res *argonv1.CreateResourceResponse
 	for stream.Receive() {
-		res = stream.Msg().GetResult()
+		res = &argonv1.CreateResourceResponse{Resource: schema.Wrap(stream.Msg().GetMachine()), Warnings: stream.Msg().GetWarnings()}
 	}
 	if res == nil {
 		return nil, cmp.Or(stream.Err(), errors.New("machine create: the server sent no result"))

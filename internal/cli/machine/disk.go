@@ -21,21 +21,21 @@ import (
 
 func cdCommand(sess *session.Session) *cobra.Command {
 	return driveCommand(sess, "CD", `The image must be an ISO file: "argon image import tools tools.iso". If the
-guest is using the current CD, it is asked to release it.`, func(req *argonv1.SetMachineRequest, image string) {
-		req.InsertCd, req.EjectCd = image, image == ""
+guest is using the current CD, it is asked to release it.`, func(req *client.Change, image string) {
+		req.Spec, req.Fields = &argonv1.MachineSpec{Cd: image}, []string{"cd"}
 	})
 }
 
 func floppyCommand(sess *session.Session) *cobra.Command {
 	return driveCommand(sess, "floppy", `The image must be a file of at most 2,880 KiB, and is write-protected. A machine
-has a floppy drive only if a floppy is inserted when it starts.`, func(req *argonv1.SetMachineRequest, image string) {
-		req.InsertFloppy, req.EjectFloppy = image, image == ""
+has a floppy drive only if a floppy is inserted when it starts.`, func(req *client.Change, image string) {
+		req.Spec, req.Fields = &argonv1.MachineSpec{Floppy: image}, []string{"floppy"}
 	})
 }
 
 // driveCommand returns the command group for a removable drive. The "put" function stores an image
 // name in the request. An empty name ejects the medium.
-func driveCommand(sess *session.Session, medium, long string, put func(req *argonv1.SetMachineRequest, image string)) *cobra.Command {
+func driveCommand(sess *session.Session, medium, long string, put func(req *client.Change, image string)) *cobra.Command {
 	name := strings.ToLower(medium)
 	insert := &cobra.Command{
 		Use: "insert MACHINE IMAGE", Short: "Insert a " + medium + ", replacing the current one", Args: command.Takes("MACHINE", "IMAGE"),
@@ -46,7 +46,7 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 		Example: "  argon machine " + name + " eject web",
 	}
 	for _, cmd := range []*cobra.Command{insert, eject} {
-		setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, image string) error {
+		setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *client.Change, image string) error {
 			put(req, image)
 			return nil
 		})
@@ -59,12 +59,12 @@ func driveCommand(sess *session.Session, medium, long string, put func(req *argo
 // second argument, if there is one.
 func setRunUpdate(
 	sess *session.Session, cmd *cobra.Command,
-	fill func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, second string) error,
+	fill func(ctx context.Context, c *client.Client, req *client.Change, second string) error,
 ) {
 	f := cliflag.AddFormat(cmd)
-	cmd.ValidArgsFunction = completion.Args(sess, completion.MachineNames)
+	cmd.ValidArgsFunction = completion.Args(sess, completion.Names[*argonv1.Machine])
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req := &argonv1.SetMachineRequest{Name: args[0]}
+		req := &client.Change{Name: args[0], Devices: &client.Devices{}}
 		if err := fill(ctx, c, req, strings.Join(args[1:], "")); err != nil {
 			return err
 		}
@@ -78,8 +78,8 @@ func diskCommand(sess *session.Session) *cobra.Command {
 		Example: "  argon machine disk rm db logs",
 		Long:    "A running guest is asked to release the disk. Unmount it in the guest first.",
 	}
-	setRunUpdate(sess, remove, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
-		req.Detach = []string{volume}
+	setRunUpdate(sess, remove, func(_ context.Context, _ *client.Client, req *client.Change, volume string) error {
+		req.Spec = &argonv1.MachineSpec{Detach: []string{volume}}
 		return nil
 	})
 	add := diskAddCommand(sess)
@@ -95,14 +95,14 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Var(&size, "size", "create the disk as a new, empty volume of this size")
 	var storage *argonv1.Storage
 	cliflag.AddStorage(cmd, &storage)
-	setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *client.Change, volume string) error {
 		if storage != nil && size.Bytes == 0 {
 			return errors.New("--class and --only-on require --size: for an existing volume, see `argon volume set`")
 		}
 		if size.Bytes == 0 {
-			req.Attach = []string{volume}
+			req.Devices.Attach = []string{volume}
 		} else {
-			req.CreateDisks = []*argonv1.NewDisk{{Name: volume, SizeBytes: size.Bytes, Storage: storage}}
+			req.Spec = &argonv1.MachineSpec{NewDisks: []*argonv1.NewDisk{{Name: volume, SizeBytes: size.Bytes, Storage: storage}}}
 		}
 		return nil
 	})
@@ -118,23 +118,23 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 	cmd.Flags().Var(&size, "size", "grow the disk to this size, even while the machine runs")
 	cmd.Flags().BoolVar(&boots, "boot", false, "make this the boot disk; the machine must be stopped")
 	cmd.MarkFlagsOneRequired("size", "boot")
-	setRunUpdate(sess, cmd, func(ctx context.Context, c *client.Client, req *argonv1.SetMachineRequest, volume string) error {
+	setRunUpdate(sess, cmd, func(ctx context.Context, c *client.Client, req *client.Change, volume string) error {
 		if boots {
-			req.Boot = volume
+			req.Devices.Boot = volume
 		}
-		m, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: req.GetName()})
+		m, err := client.Get[*argonv1.Machine](ctx, c, req.Name)
 		if err != nil || size.Bytes == 0 {
 			return err
 		}
-		v, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: volume})
+		v, err := client.Get[*argonv1.Volume](ctx, c, volume)
 		if err != nil {
 			return err
 		}
-		if !slices.Contains(m.GetMachine().GetMachine().GetSpec().GetVolumeIds(), v.GetVolume().GetVolume().GetMeta().GetId()) {
-			return fmt.Errorf("volume %s is not a disk of machine %s: see `argon machine show %[2]s`", volume, req.GetName())
+		if !slices.Contains(m.GetStatus().GetVolumeNames(), v.GetMeta().GetName()) {
+			return fmt.Errorf("volume %s is not a disk of machine %s: see `argon machine show %[2]s`", volume, req.Name)
 		}
-		_, err = session.CallWithProgress(ctx, sess, "growing volume "+volume, c.Volumes.ResizeVolume,
-			&argonv1.ResizeVolumeRequest{Name: volume, SizeBytes: size.Bytes})
+		_, err = session.Set[*argonv1.Volume](ctx, sess, c, "growing volume "+volume,
+			&client.Change{Name: volume, Spec: &argonv1.VolumeSpec{SizeBytes: size.Bytes}})
 		return err
 	})
 	return cmd

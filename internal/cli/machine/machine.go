@@ -18,7 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/snapshot"
 	"github.com/argon-cluster/argon/internal/cli/workload"
@@ -48,17 +47,18 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Short: "List machines",
 		Example: `  argon machine ls
   argon machine ls --on s2 --state running --label team=shop
-  argon machine ls -o json | jq -r '.[] | [.machine.meta.name, .serverName] | @tsv'`,
+  argon machine ls -o json | jq -r '.[] | [.meta.name, .status.serverName] | @tsv'`,
 		Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListMachinesRequest{}
+	req := &argonv1.ListResourcesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only machines that are assigned to `SERVER`")
-	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
-	cliflag.AddLabelFilter(cmd, &req.Labels)
+	cliflag.AddServerFilter(sess, cmd, new(string), "list only machines that are assigned to `SERVER`")
+	cliflag.AddEnum(cmd, new([]argonv1.MachineState), "state", "in this `STATE`")
+	cliflag.AddLabelFilter(cmd, &req.Selector)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Machines.ListMachines, req, (*argonv1.ListMachinesResponse).GetMachines))
+		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.server_name", "state": "status.state"})
+		list, err := client.Find[*argonv1.Machine](ctx, c, req)
 		if err != nil {
 			return err
 		}
@@ -73,49 +73,49 @@ func showCommand(sess *session.Session) *cobra.Command {
 		Short:             "Show a machine",
 		Example:           "  argon machine show web",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.Machine](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		return output.ShowOne(sess.Out, *f, res.GetMachine(), Columns(sess), Details)
+		return output.ShowOne(sess.Out, *f, res, Columns(sess), Details)
 	})
 	return cmd
 }
 
-func Columns(sess *session.Session) []output.Column[*argonv1.MachineView] {
-	type view = *argonv1.MachineView
+func Columns(sess *session.Session) []output.Column[*argonv1.Machine] {
+	type view = *argonv1.Machine
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMachine().GetMeta().GetName()) }},
-		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v.GetMachine()) }},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServerName()) }},
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v) }},
+		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServerName()) }},
 		{Name: "cpus", Value: func(v view) output.Cell {
-			return activeValue(v, (*argonv1.Hardware).GetCpus, v.GetMachine().GetSpec().GetCpus(), formatNumber)
+			return activeValue(v, (*argonv1.Hardware).GetCpus, v.GetSpec().GetCpus(), formatNumber)
 		}},
 		{Name: "memory", Value: func(v view) output.Cell {
-			return activeValue(v, (*argonv1.Hardware).GetMemoryBytes, v.GetMachine().GetSpec().GetMemoryBytes(), output.Bytes)
+			return activeValue(v, (*argonv1.Hardware).GetMemoryBytes, v.GetSpec().GetMemoryBytes(), output.Bytes)
 		}},
 		{Name: "ports", Value: func(v view) output.Cell {
-			return output.Plain(workload.FormatPorts(v.GetMachine().GetSpec().GetPorts()))
+			return output.Plain(workload.FormatPorts(v.GetSpec().GetPorts()))
 		}},
 		{Name: "addresses", Value: func(v view) output.Cell {
-			return output.Plain(strings.Join(workload.Addresses(v.GetMachine()), ","))
+			return output.Plain(strings.Join(workload.Addresses(v), ","))
 		}},
 		{Name: "since", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetMachine().GetStatus().GetSince()))
+			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
 		}},
-		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(v.GetMachine().GetStatus().GetReason()) }},
+		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetReason()) }},
 	}
 }
 
 // activeValue formats one hardware setting of a machine. It shows the value that the running guest
 // uses. If a different value will apply at the next start, it shows that value too.
-func activeValue[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
-	has := v.GetMachine().GetAssignment().GetActiveHardware()
-	if len(v.GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
+func activeValue[T comparable](v *argonv1.Machine, of func(*argonv1.Hardware) T, wanted T, show func(T) string) output.Cell {
+	has := v.GetStatus().GetActiveHardware()
+	if len(v.GetStatus().GetPendingRestart()) == 0 || has == nil || of(has) == wanted {
 		return output.Plain(show(wanted))
 	}
 	return output.Cell{Text: show(of(has)) + ", then " + show(wanted), Color: output.Yellow}
@@ -124,117 +124,119 @@ func activeValue[T comparable](v *argonv1.MachineView, of func(*argonv1.Hardware
 func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 
 // Details holds the extra columns that are shown for a single machine.
-var Details = []output.Column[*argonv1.MachineView]{
-	{Name: "desired", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetMachine().GetRun().GetDesired()))
+var Details = []output.Column[*argonv1.Machine]{
+	{Name: "desired", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(record.FormatEnum(v.GetStatus().GetDesired()))
 	}},
-	{Name: "cpu usage", Value: func(v *argonv1.MachineView) output.Cell {
-		if v.CpuPercent == nil {
+	{Name: "cpu usage", Value: func(v *argonv1.Machine) output.Cell {
+		if v.Status.CpuPercent == nil {
 			return output.Plain("")
 		}
-		return output.Plain(fmt.Sprintf("%d %% of a CPU (recent average)", v.GetCpuPercent()))
+		return output.Plain(fmt.Sprintf("%d %% of a CPU (recent average)", v.GetStatus().GetCpuPercent()))
 	}},
-	{Name: "at next start", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Cell{Text: strings.Join(v.GetPendingRestart(), "; "), Color: output.Yellow}
+	{Name: "at next start", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetStatus().GetPendingRestart(), "; "), Color: output.Yellow}
 	}},
-	{Name: "pending hotplug", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Cell{Text: strings.Join(v.GetPendingHotplug(), "; "), Color: output.Yellow}
+	{Name: "pending hotplug", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetStatus().GetPendingHotplug(), "; "), Color: output.Yellow}
 	}},
-	{Name: "hotplug error", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Cell{Text: v.GetMachine().GetStatus().GetDevicesDetail(), Color: output.Yellow}
+	{Name: "hotplug error", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Cell{Text: v.GetStatus().GetDevicesDetail(), Color: output.Yellow}
 	}},
-	{Name: "closed ports", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Cell{Text: strings.Join(v.GetClosedPorts(), "; "), Color: output.Yellow}
+	{Name: "closed ports", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Cell{Text: strings.Join(v.GetStatus().GetClosedPorts(), "; "), Color: output.Yellow}
 	}},
-	{Name: "labels", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(output.Labels(v.GetMachine().GetMeta().GetLabels()))
+	{Name: "labels", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
 	}},
-	{Name: "protected", Value: func(v *argonv1.MachineView) output.Cell { return output.ProtectionCell(v.GetMachine().GetMeta()) }},
-	{Name: "shares", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(workload.FormatShares(v.GetMachine().GetSpec().GetShares()))
+	{Name: "protected", Value: func(v *argonv1.Machine) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+	{Name: "shares", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(workload.FormatShares(v.GetSpec().GetShares()))
 	}},
-	{Name: "volumes", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(strings.Join(v.GetVolumeNames(), ", ")) }},
-	{Name: "acceleration", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetMachine().GetStatus().GetAcceleration()))
+	{Name: "volumes", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(strings.Join(v.GetStatus().GetVolumeNames(), ", "))
 	}},
-	{Name: "architecture", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(cmp.Or(v.GetMachine().GetSpec().GetModel().GetArchitecture(), record.X86)))
+	{Name: "acceleration", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(record.FormatEnum(v.GetStatus().GetAcceleration()))
 	}},
-	{Name: "hypervisor", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(formatHypervisor(v.GetMachine().GetSpec()))
+	{Name: "architecture", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(record.FormatEnum(cmp.Or(v.GetSpec().GetModel().GetArchitecture(), record.X86)))
 	}},
-	{Name: "firmware", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(formatFirmware(v.GetMachine().GetSpec()))
+	{Name: "hypervisor", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(formatHypervisor(v.GetSpec()))
 	}},
-	{Name: "hardware", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(formatModel(v.GetMachine().GetSpec().GetModel()))
+	{Name: "firmware", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(formatFirmware(v.GetSpec()))
 	}},
-	{Name: "machine version", Value: func(v *argonv1.MachineView) output.Cell {
-		m := v.GetMachine()
-		return output.Plain(cmp.Or(m.GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
+	{Name: "hardware", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(formatModel(v.GetSpec().GetModel()))
 	}},
-	{Name: "system UUID", Value: func(v *argonv1.MachineView) output.Cell {
-		if !hardware.IsQEMUPC(v.GetMachine().GetSpec().GetModel()) {
+	{Name: "machine version", Value: func(v *argonv1.Machine) output.Cell {
+		m := v
+		return output.Plain(cmp.Or(m.GetSpec().GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
+	}},
+	{Name: "system UUID", Value: func(v *argonv1.Machine) output.Cell {
+		if !hardware.IsQEMUPC(v.GetSpec().GetModel()) {
 			return output.Plain("")
 		}
-		return output.Plain(record.SystemUUID(v.GetMachine()))
+		return output.Plain(v.GetStatus().GetSystemUuid())
 	}},
-	{Name: "networks", Value: func(v *argonv1.MachineView) output.Cell {
+	{Name: "networks", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(formatNetworks(v))
 	}},
-	{Name: "cloud-init", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(formatCloudInit(v.GetMachine().GetSpec().GetCloudInit()))
+	{Name: "cloud-init", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(formatCloudInit(v.GetStatus().GetCloudInit()))
 	}},
-	{Name: "hostname", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(v.GetMachine().GetStatus().GetGuest().GetHostname())
+	{Name: "hostname", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(v.GetStatus().GetGuest().GetHostname())
 	}},
-	{Name: "os", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(v.GetMachine().GetStatus().GetGuest().GetOs())
+	{Name: "os", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(v.GetStatus().GetGuest().GetOs())
 	}},
-	{Name: "limits", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(formatLimits(v.GetMachine().GetSpec().GetLimits()))
+	{Name: "limits", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(formatLimits(v.GetSpec().GetLimits()))
 	}},
-	{Name: "limits not applied", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(v.GetMachine().GetStatus().GetLimitsDetail())
+	{Name: "limits not applied", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(v.GetStatus().GetLimitsDetail())
 	}},
-	{Name: "cpuset", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(v.GetMachine().GetSpec().GetCpuset()) }},
+	{Name: "cpuset", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(v.GetSpec().GetCpuset()) }},
 	{Name: "huge pages", Value: hugePagesCell},
 	{Name: "host devices", Value: hostDevicesCell},
-	{Name: "server labels", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(output.Labels(v.GetMachine().GetSpec().GetServerLabels()))
+	{Name: "server labels", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(output.Labels(v.GetSpec().GetServerLabels()))
 	}},
 	{Name: "start order", Value: startOrderCell},
-	{Name: "on failure", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetMachine().GetSpec().GetOnFailure()))
+	{Name: "on failure", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(record.FormatEnum(v.GetSpec().GetOnFailure()))
 	}},
-	{Name: "checkpoints", Value: func(v *argonv1.MachineView) output.Cell {
-		m := v.GetMachine()
+	{Name: "checkpoints", Value: func(v *argonv1.Machine) output.Cell {
+		m := v
 		every := m.GetSpec().GetCheckpointInterval().AsDuration()
 		if every == 0 {
 			return output.Plain("")
 		}
 		return output.Plain(fmt.Sprintf("every %s, %d kept", output.Duration(every), m.GetSpec().GetCheckpointsKept()))
 	}},
-	{Name: "migration", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(lastMigration(v.GetMachine())) }},
-	{Name: "starts", Value: func(v *argonv1.MachineView) output.Cell { return output.Number(v.GetMachine().GetStatus().GetStarts()) }},
-	{Name: "changed", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(workload.FormatChange(v.GetMachine().GetMeta().GetLastChange()))
+	{Name: "migration", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(lastMigration(v)) }},
+	{Name: "starts", Value: func(v *argonv1.Machine) output.Cell { return output.Number(v.GetStatus().GetStarts()) }},
+	{Name: "changed", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
 	}},
-	{Name: "revision", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(strconv.FormatInt(v.GetMachine().GetMeta().GetRevision(), 10))
+	{Name: "revision", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(strconv.FormatInt(v.GetMeta().GetRevision(), 10))
 	}},
-	{Name: "created", Value: func(v *argonv1.MachineView) output.Cell {
-		return output.Plain(output.Time(v.GetMachine().GetMeta().GetCreated()))
+	{Name: "created", Value: func(v *argonv1.Machine) output.Cell {
+		return output.Plain(output.Time(v.GetMeta().GetCreated()))
 	}},
-	{Name: "id", Value: func(v *argonv1.MachineView) output.Cell { return output.Plain(v.GetMachine().GetMeta().GetId()) }},
+	{Name: "id", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
 }
 
-func formatNetworks(v *argonv1.MachineView) string {
+func formatNetworks(v *argonv1.Machine) string {
 	var list []string
-	for i, n := range v.GetMachine().GetSpec().GetNetworks() {
+	for _, n := range v.GetSpec().GetNetworks() {
 		words := []string{n.GetMac()}
-		if names := v.GetNetworkNames(); i < len(names) && names[i] != "" {
-			words = append([]string{names[i]}, append(n.GetAddresses(), n.GetMac())...)
+		if n.GetNetworkId() != "" {
+			words = append([]string{n.GetNetworkId()}, append(n.GetAddresses(), n.GetMac())...)
 		}
 		if options := network.FormatNICOptions(n); options != "" {
 			words = append(words, options)
@@ -258,7 +260,7 @@ func startCommand(sess *session.Session) *cobra.Command {
 		Short:             "Start a machine and wait until it runs",
 		Example:           "  argon machine start web\n  argon machine start web --no-wait\n  argon machine start web --boot once=cd",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -288,7 +290,7 @@ func stopCommand(sess *session.Session) *cobra.Command {
 is powered off after its stop timeout, or immediately with --force.`,
 		Example:           "  argon machine stop web\n  argon machine stop web --force",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -303,7 +305,7 @@ is powered off after its stop timeout, or immediately with --force.`,
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {
-	req := argonv1.RemoveMachineRequest{}
+	req := argonv1.DeleteResourceRequest{Kind: "machine"}
 	var yes confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
@@ -318,7 +320,7 @@ confirmation. Without a terminal it requires --yes.`,
   argon machine rm web --force          # even if it is running
   argon machine rm web --keep-volumes   # keep its disks`,
 		Args:              command.TakesSome("NAME"),
-		ValidArgsFunction: completion.Each(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Machine]),
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the machine even if it is running, powering it off immediately")
 	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep the machine's disks")
@@ -326,9 +328,10 @@ confirmation. Without a terminal it requires --yes.`,
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "machine %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "machine", name, func(accepted []string) error {
-				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Machines.RemoveMachine,
-					&argonv1.RemoveMachineRequest{
-						Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(), AcceptedLosses: accepted,
+				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Resources.DeleteResource,
+					&argonv1.DeleteResourceRequest{
+						Kind: "machine", Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(),
+						AcceptedLosses: accepted,
 					})
 				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {
 					fmt.Fprintf(sess.Err, "kept separately created volume %s (argon volume rm)\n", strings.Join(kept, ", "))
@@ -340,6 +343,6 @@ confirmation. Without a terminal it requires --yes.`,
 	return cmd
 }
 
-func printMachine(sess *session.Session, f output.Format, v *argonv1.MachineView) error {
+func printMachine(sess *session.Session, f output.Format, v *argonv1.Machine) error {
 	return output.PrintOne(sess.Out, f, v, Columns(sess))
 }

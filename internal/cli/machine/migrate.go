@@ -9,7 +9,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -33,7 +32,7 @@ migration fails before the handover, the machine stays on its current server.`,
   argon machine migrate web --dry-run    # which servers fit
   argon machine migrate web --cancel`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
@@ -70,7 +69,7 @@ migration fails before the handover, the machine stays on its current server.`,
 				return err
 			}
 			if !cancel {
-				fmt.Fprintf(sess.Err, "machine %s: %s\n", args[0], lastMigration(v.GetMachine()))
+				fmt.Fprintf(sess.Err, "machine %s: %s\n", args[0], lastMigration(v))
 			}
 		}
 		return printMachine(sess, *f, v)
@@ -109,13 +108,13 @@ func Migrate(ctx context.Context, c *client.Client, name, to string) (summary st
 	if err == nil {
 		v, err = awaitMigration(ctx, c, v, false, func(string) {})
 	}
-	return lastMigration(v.GetMachine()), err
+	return lastMigration(v), err
 }
 
 // requestMigration starts a migration, or cancels the one in progress.
 func requestMigration(
 	ctx context.Context, c *client.Client, req *argonv1.MigrateMachineRequest, name string, cancel bool,
-) (*argonv1.MachineView, error) {
+) (*argonv1.Machine, error) {
 	if cancel {
 		res, err := c.Machines.CancelMigration(ctx, &argonv1.CancelMigrationRequest{Name: name})
 		return res.GetMachine(), err
@@ -128,44 +127,43 @@ func requestMigration(
 // awaitMigration watches a machine until its migration ends. It returns an error if the outcome is
 // not the requested one.
 func awaitMigration(
-	ctx context.Context, c *client.Client, v *argonv1.MachineView, cancel bool, progress func(string),
-) (*argonv1.MachineView, error) {
-	name, id := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetMigration().GetId()
+	ctx context.Context, c *client.Client, v *argonv1.Machine, cancel bool, progress func(string),
+) (*argonv1.Machine, error) {
+	name, id := v.GetMeta().GetName(), v.GetStatus().GetMigration().GetId()
 	if id == "" {
-		id = v.GetMachine().GetAssignment().GetLastMigration().GetId() // The migration has already ended.
+		id = v.GetStatus().GetLastMigration().GetId() // The migration has already ended.
 	}
-	err := watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name},
-		func(res *argonv1.WatchMachineResponse) (bool, error) {
-			v = res.GetMachine()
-			if mig := v.GetMachine().GetAssignment().GetMigration(); mig.GetId() == id {
-				progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
-				return false, nil
-			}
-			return migrationWaitDone(v, id, cancel)
-		})
+	err := watch.Resource(ctx, c, name, func(now *argonv1.Machine) (bool, error) {
+		v = now
+		if mig := v.GetStatus().GetMigration(); mig.GetId() == id {
+			progress(fmt.Sprintf("machine %s: %s", name, migrationState(mig)))
+			return false, nil
+		}
+		return migrationWaitDone(v, id, cancel)
+	})
 	return v, err
 }
 
 // migrationWaitDone reports whether a command can stop waiting for a migration that has ended. It
 // returns an error if the migration did not have the outcome that the user requested.
-func migrationWaitDone(v *argonv1.MachineView, id string, cancel bool) (bool, error) {
-	name, last := v.GetMachine().GetMeta().GetName(), v.GetMachine().GetAssignment().GetLastMigration()
+func migrationWaitDone(v *argonv1.Machine, id string, cancel bool) (bool, error) {
+	name, last := v.GetMeta().GetName(), v.GetStatus().GetLastMigration()
 	switch moved := last.GetFailure() == ""; {
 	case last.GetId() != id:
 		return true, nil // Another migration has happened since.
 	case moved && cancel:
-		return false, fmt.Errorf("machine %s: too late to cancel: it is running on %s", name, v.GetServerName())
+		return false, fmt.Errorf("machine %s: too late to cancel: it is running on %s", name, v.GetStatus().GetServerName())
 	case !moved && !cancel:
-		return false, fmt.Errorf("migration failed, so machine %s stays on %s: %s", name, v.GetServerName(), last.GetFailure())
+		return false, fmt.Errorf("migration failed, so machine %s stays on %s: %s", name, v.GetStatus().GetServerName(), last.GetFailure())
 	default:
-		return !moved || settled(v.GetMachine()), nil
+		return !moved || settled(v), nil
 	}
 }
 
 // settled reports whether a migrated machine has resumed on its new server. It also returns true if
 // the machine will never resume there, because the machine was stopped or the new server failed.
 func settled(m *argonv1.Machine) bool {
-	return m.GetAssignment().GetLastMigration().GetResumed() != nil || !record.ToRun(m) || !record.Running(m)
+	return m.GetStatus().GetLastMigration().GetResumed() != nil || !client.ShouldRun(m) || !client.IsRunning(m)
 }
 
 // migrationState describes a migration's progress.
@@ -184,9 +182,9 @@ func migrationState(m *argonv1.Migration) string {
 
 // lastMigration describes the current or last migration in one line.
 func lastMigration(m *argonv1.Machine) string {
-	switch r := m.GetAssignment().GetLastMigration(); {
-	case m.GetAssignment().GetMigration() != nil:
-		return migrationState(m.GetAssignment().GetMigration())
+	switch r := m.GetStatus().GetLastMigration(); {
+	case m.GetStatus().GetMigration() != nil:
+		return migrationState(m.GetStatus().GetMigration())
 	case r == nil:
 		return ""
 	case r.GetFailure() != "":

@@ -15,15 +15,14 @@ func TestSettled(t *testing.T) {
 		want   bool
 	}{
 		"about to resume":                     {func(*argonv1.Machine) {}, false},
-		"resumed":                             {func(m *argonv1.Machine) { m.Assignment.LastMigration.Resumed = timestamppb.Now() }, true},
-		"stopped":                             {func(m *argonv1.Machine) { m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
-		"restarted elsewhere":                 {func(m *argonv1.Machine) { m.Assignment.Epoch = 5 }, true},
+		"resumed":                             {func(m *argonv1.Machine) { m.Status.LastMigration.Resumed = timestamppb.Now() }, true},
+		"stopped":                             {func(m *argonv1.Machine) { m.Status.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
+		"restarted elsewhere":                 {func(m *argonv1.Machine) { m.Status.AssignedEpoch = 5 }, true},
 		"unassigned":                          {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PENDING }, true},
 		"paused by a full disk on the target": {func(m *argonv1.Machine) { m.Status.State = argonv1.MachineState_MACHINE_STATE_PAUSED }, true},
 	} {
 		m := &argonv1.Machine{
-			Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{Epoch: 4, LastMigration: &argonv1.MigrationReport{Id: "i"}},
-			Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 4},
+			Status: &argonv1.MachineStatus{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, AssignedEpoch: 4, LastMigration: &argonv1.MigrationReport{Id: "i"}, State: argonv1.MachineState_MACHINE_STATE_RUNNING, Epoch: 4},
 		}
 		c.change(m)
 		if got := settled(m); got != c.want {

@@ -26,31 +26,31 @@ func networkCommand(sess *session.Session) *cobra.Command {
 			`Connects a machine to a network. A running machine gets a new NIC.
 The guest must request an address on it, which most do automatically.`,
 			"  argon machine network add web office\n  argon machine network add web shop,ip=10.128.0.50",
-			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
-				req.JoinNetworks = append(req.JoinNetworks, n)
+			func(req *client.Change, n *argonv1.NetworkInterface) {
+				req.Devices.Join = append(req.Devices.Join, n)
 			}),
 		machineNetworkChange(sess, "set", "Change a NIC's address or options",
 			`Changes a machine's address in one of its networks. A running machine gets a new
 NIC, and the old one is unplugged. The other options take effect immediately,
 and are reset if you omit them.`,
 			"  argon machine network set web shop,ip=10.128.0.51\n  argon machine network set web shop,allow-ip=10.128.0.100",
-			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
-				req.JoinNetworks, req.LeaveNetworks = append(req.JoinNetworks, n), append(req.LeaveNetworks, n.GetNetworkId())
+			func(req *client.Change, n *argonv1.NetworkInterface) {
+				req.Devices.Join, req.Devices.Leave = append(req.Devices.Join, n), append(req.Devices.Leave, n.GetNetworkId())
 			}),
 		machineNetworkChange(sess, "rm", "Disconnect a machine from a network",
 			`Removes a machine from a network. A running guest is asked to release the NIC,
 which stops passing traffic immediately. The first NIC stays until the machine
 is stopped, because published ports forward to it.`,
 			"  argon machine network rm web office",
-			func(req *argonv1.SetMachineRequest, n *argonv1.NetworkInterface) {
-				req.LeaveNetworks = append(req.LeaveNetworks, n.GetNetworkId())
+			func(req *client.Change, n *argonv1.NetworkInterface) {
+				req.Devices.Leave = append(req.Devices.Leave, n.GetNetworkId())
 			}))
 }
 
 // machineNetworkChange returns a command that changes a machine's networks.
 func machineNetworkChange(
 	sess *session.Session, verb, short, long, example string,
-	edit func(*argonv1.SetMachineRequest, *argonv1.NetworkInterface),
+	edit func(*client.Change, *argonv1.NetworkInterface),
 ) *cobra.Command {
 	network := "NETWORK[,OPTION...]"
 	if verb == "rm" {
@@ -60,7 +60,7 @@ func machineNetworkChange(
 	}
 	cmd := &cobra.Command{
 		Use: verb + " MACHINE " + network, Short: short, Long: long, Example: example, Args: command.Takes("MACHINE", network),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames, completion.Names[*argonv1.Network]),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine], completion.Names[*argonv1.Network]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -68,7 +68,7 @@ func machineNetworkChange(
 		if err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
-		req := &argonv1.SetMachineRequest{Name: args[0]}
+		req := &client.Change{Name: args[0], Devices: &client.Devices{}}
 		edit(req, wanted[0])
 		return setMachine(ctx, sess, c, req, *f)
 	})
@@ -78,21 +78,18 @@ func machineNetworkChange(
 func networkListCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls MACHINE", Short: "List a machine's networks and addresses", Example: "  argon machine network ls web",
-		Args: command.Takes("MACHINE"), ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		Args: command.Takes("MACHINE"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.Machine](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		list, names := res.GetMachine().GetMachine().GetSpec().GetNetworks(), map[string]string{}
-		for i, name := range res.GetMachine().GetNetworkNames() {
-			names[list[i].GetNetworkId()] = name
-		}
+		list := res.GetSpec().GetNetworks()
 		return output.PrintList(sess.Out, *f, list, []output.Column[*argonv1.NetworkInterface]{
 			{Name: "network", Value: func(n *argonv1.NetworkInterface) output.Cell {
-				return output.Plain(cmp.Or(names[n.GetNetworkId()], "user"))
+				return output.Plain(cmp.Or(n.GetNetworkId(), "user"))
 			}},
 			{Name: "addresses", Value: func(n *argonv1.NetworkInterface) output.Cell {
 				return output.Plain(output.OrDash(strings.Join(n.GetAddresses(), ", ")))

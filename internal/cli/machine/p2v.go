@@ -65,10 +65,10 @@ type p2vDisk struct {
 // importHost runs one pass of a P2V import, which copies the disk data that changed since the
 // previous pass. After the final pass, it creates the machine.
 func importHost(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags,
-) (*argonv1.MachineView, error) {
-	if _, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: req.GetName()}); err == nil {
-		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetName())
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, f *p2vFlags,
+) (*argonv1.Machine, error) {
+	if _, err := client.Get[*argonv1.Machine](ctx, c, req.GetMeta().GetName()); err == nil {
+		return nil, fmt.Errorf("machine import: machine %s already exists: choose another name", req.GetMeta().GetName())
 	}
 	attached, detach := context.WithCancel(ctx)
 	defer detach()
@@ -91,24 +91,24 @@ func importHost(
 	for _, one := range all {
 		s.VolumeIds, uris = append(s.VolumeIds, one.volume), append(uris, one.uri)
 	}
-	for _, h := range bootcheck.NewChecker().Check(ctx, req.GetName(), hardware.Bus(s.GetModel()), uris) {
+	for _, h := range bootcheck.NewChecker().Check(ctx, req.GetMeta().GetName(), hardware.Bus(s.GetModel()), uris) {
 		sess.Warn([]string{command.RenderHint(h)})
 	}
 	detach()
 	if err := awaitDetached(ctx, c, s.GetVolumeIds()); err != nil || !f.last {
 		return nil, err
 	}
-	req.Replicas = 0 // the volumes already have their replica count
-	res, err := c.Machines.CreateMachine(ctx, req)
-	return res.GetMachine(), err
+	req.Spec.Replicas = 0 // the volumes already have their replica count
+	res, err := c.Resources.CreateResource(ctx, client.CreateRequest(req))
+	return res.GetResource().GetMachine(), err
 }
 
 // prepareDisks inspects the host's disks and keeps their target volumes attached until ctx is done.
-func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMachineRequest, f *p2vFlags) (all []p2vDisk, err error) {
+func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.Machine, f *p2vFlags) (all []p2vDisk, err error) {
 	for i, disk := range f.disks {
-		one := p2vDisk{disk: disk, volume: req.GetName()}
+		one := p2vDisk{disk: disk, volume: req.GetMeta().GetName()}
 		if i > 0 {
-			one.volume = fmt.Sprintf("%s-%d", req.GetName(), i+1)
+			one.volume = fmt.Sprintf("%s-%d", req.GetMeta().GetName(), i+1)
 		}
 		if one.about, err = f.sourceHost().Inspect(ctx, disk); err != nil {
 			return nil, fmt.Errorf("machine import: host %s: %w", f.host, err)
@@ -137,11 +137,11 @@ func prepareDisks(ctx context.Context, c *client.Client, req *argonv1.CreateMach
 // because the caller's next API call will report any volume that is still attached.
 func awaitDetached(ctx context.Context, c *client.Client, volumes []string) error {
 	for end := time.Now().Add(30 * time.Second); len(volumes) > 0 && time.Now().Before(end); {
-		res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: volumes[0]})
+		res, err := client.Get[*argonv1.Volume](ctx, c, volumes[0])
 		if err != nil {
 			return err
 		}
-		if res.GetVolume().GetVolume().GetAttachment() == nil {
+		if res.GetStatus().GetAttachment() == nil {
 			volumes = volumes[1:]
 		} else if err := backoff.Sleep(ctx, 50*time.Millisecond); err != nil {
 			return err
@@ -183,26 +183,26 @@ const p2vLabel = "absorbed"
 
 // ensureVolume creates the volume to which a disk is copied, unless an earlier pass of the P2V
 // import has created it. The volume's size is rounded up to whole MiB.
-func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argonv1.CreateMachineRequest) error {
+func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argonv1.Machine) error {
 	const mib = 1 << 20
 	size := (uint64(one.about.Size) + mib - 1) / mib * mib
-	res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: one.volume})
+	res, err := client.Get[*argonv1.Volume](ctx, c, one.volume)
 	switch {
 	case connect.CodeOf(err) == connect.CodeNotFound:
-		_, err := c.Volumes.CreateVolume(ctx, &argonv1.CreateVolumeRequest{
-			Name: one.volume, SizeBytes: size, Replicas: req.GetReplicas(), Storage: req.GetStorage(),
-			Labels: map[string]string{p2vLabel: one.volume},
-		})
+		_, err := c.Resources.CreateResource(ctx, client.CreateRequest(&argonv1.Volume{
+			Meta: &argonv1.Meta{Name: one.volume, Labels: map[string]string{p2vLabel: one.volume}},
+			Spec: &argonv1.VolumeSpec{SizeBytes: size, Replicas: req.GetSpec().GetReplicas(), Storage: req.GetSpec().GetStorage()},
+		}))
 
 		return err
 	case err != nil:
 		return err
-	case res.GetVolume().GetVolume().GetMeta().GetLabels()[p2vLabel] != one.volume:
+	case res.GetMeta().GetLabels()[p2vLabel] != one.volume:
 		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host (--ssh import): choose another name",
 			one.volume)
-	case res.GetVolume().GetVolume().GetSizeBytes() != size:
+	case res.GetStatus().GetSizeBytes() != size:
 		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
-			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetVolume().GetVolume().GetSizeBytes()))
+			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetStatus().GetSizeBytes()))
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 
 // partFlags holds the flags of `machine set` that edit published ports and labels.
 type partFlags struct {
+	detach           []string
 	ports, unpublish []string
 	labels           cliflag.Labels
 }
@@ -24,23 +25,23 @@ type partFlags struct {
 // partFlagNames lists the flags that partFlags.add registers.
 var partFlagNames = []string{"publish", "unpublish", "attach", "detach", "boot", "label", cliflag.ProtectionFlag}
 
-func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *argonv1.SetMachineRequest) {
+func (p *partFlags) add(sess *session.Session, cmd *cobra.Command, req *client.Change) {
 	flags := cmd.Flags()
 	workload.AddPublish(cmd, &p.ports)
 	flags.StringSliceVar(&p.unpublish, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
-	flags.StringArrayVar(&req.Attach, "attach", nil, "attach this `VOLUME` as a disk, even while the machine runs (repeatable)")
-	flags.StringArrayVar(&req.Detach, "detach", nil, "detach this `VOLUME` and keep its data (repeatable)")
-	flags.StringVar(&req.Boot, "boot", "", "make this `VOLUME` the boot disk; the machine must be stopped")
+	flags.StringArrayVar(&req.Devices.Attach, "attach", nil, "attach this `VOLUME` as a disk, even while the machine runs (repeatable)")
+	flags.StringArrayVar(&p.detach, "detach", nil, "detach this `VOLUME` and keep its data (repeatable)")
+	flags.StringVar(&req.Devices.Boot, "boot", "", "make this `VOLUME` the boot disk; the machine must be stopped")
 	p.labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
 	for _, name := range []string{"attach", "detach", "boot"} {
-		completion.Flag(sess, cmd, name, completion.VolumeNames)
+		completion.Flag(sess, cmd, name, completion.Names[*argonv1.Volume])
 	}
 }
 
 // read parses the flag values into req.
-func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (err error) {
-	if req.Publish, err = workload.ParsePorts(p.ports); err != nil {
+func (p *partFlags) read(cmd *cobra.Command, req *client.Change) (err error) {
+	if req.Devices.Publish, err = workload.ParsePorts(p.ports); err != nil {
 		return command.Usagef(cmd, "%v", err)
 	}
 	for _, port := range p.unpublish {
@@ -50,9 +51,9 @@ func (p *partFlags) read(cmd *cobra.Command, req *argonv1.SetMachineRequest) (er
 		}
 		for _, p := range ports {
 			if p.GetUdp() {
-				req.UnpublishUdp = append(req.UnpublishUdp, p.GetClusterPort())
+				req.Devices.UnpublishUDP = append(req.Devices.UnpublishUDP, p.GetClusterPort())
 			} else {
-				req.Unpublish = append(req.Unpublish, p.GetClusterPort())
+				req.Devices.Unpublish = append(req.Devices.Unpublish, p.GetClusterPort())
 			}
 		}
 	}
@@ -69,15 +70,15 @@ func renameCommand(sess *session.Session) *cobra.Command {
 the guest's hostname does not change.`,
 		Example:           "  argon machine rename web web-old",
 		Args:              command.Takes("NAME", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Machines.SetMachine(ctx, &argonv1.SetMachineRequest{Name: args[0], NewName: args[1]})
+		res, err := client.Set[*argonv1.Machine](ctx, c, &client.Change{Name: args[0], NewName: args[1]})
 		if err != nil {
 			return err
 		}
-		return printMachine(sess, *f, res.GetMachine())
+		return printMachine(sess, *f, res.GetResource().GetMachine())
 	})
 	return cmd
 }
@@ -90,7 +91,7 @@ func resetCommand(sess *session.Session) *cobra.Command {
 to its disks is lost. To shut it down cleanly first, use "restart".`,
 		Example:           "  argon machine reset web",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -114,7 +115,7 @@ again with any pending changes. The machine is powered off after its stop
 timeout, or immediately with --force.`,
 		Example:           "  argon machine restart web\n  argon machine restart web --force",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -124,7 +125,7 @@ timeout, or immediately with --force.`,
 		if err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, untilRestarted(res.GetMachine().GetMachine().GetAssignment().GetEpoch()), *f)
+		return waitAndPrint(ctx, sess, c, args[0], wait, untilRestarted(res.GetMachine().GetStatus().GetAssignedEpoch()), *f)
 	})
 	return cmd
 }

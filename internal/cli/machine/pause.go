@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -24,7 +23,7 @@ use "argon machine suspend" to free it. If the server fails, the machine boots
 on another server and is no longer paused.`,
 		Example:           "  argon machine pause web",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -32,7 +31,7 @@ on another server and is no longer paused.`,
 		if _, err := c.Machines.PauseMachine(ctx, &argonv1.PauseMachineRequest{Name: args[0]}); err != nil {
 			return err
 		}
-		return waitAndPrint(ctx, sess, c, args[0], wait, waitGoal{record.PausedByRequest, argonv1.DesiredState_DESIRED_STATE_RUNNING}, *f)
+		return waitAndPrint(ctx, sess, c, args[0], wait, waitGoal{client.IsPaused, argonv1.DesiredState_DESIRED_STATE_RUNNING}, *f)
 	})
 	return cmd
 }
@@ -44,7 +43,7 @@ func unpauseCommand(sess *session.Session) *cobra.Command {
 		Short:             "Continue a paused machine",
 		Example:           "  argon machine unpause web",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)
@@ -52,7 +51,7 @@ func unpauseCommand(sess *session.Session) *cobra.Command {
 		if _, err := c.Machines.UnpauseMachine(ctx, &argonv1.UnpauseMachineRequest{Name: args[0]}); err != nil {
 			return err
 		}
-		unpaused := waitGoal{record.Running, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+		unpaused := waitGoal{client.IsRunning, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 		return waitAndPrint(ctx, sess, c, args[0], wait, unpaused, *f)
 	})
 	return cmd

@@ -53,25 +53,25 @@ The kernel comes from the server that handles the request, which must have one.`
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
 	wait.Add(cmd)
-	var req *argonv1.CreateMachineRequest
+	var req *argonv1.Machine
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) (err error) {
 		req, err = flags.request(cmd, args)
 		return err
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		source := imagecmd.AppSource{Source: req.GetImage(), Format: image.AppDisk, Pull: flags.pull, Workload: args[0]}
+		source := imagecmd.AppSource{Source: req.GetSpec().GetImage(), Format: image.AppDisk, Pull: flags.pull, Workload: args[0]}
 		disk, imported, err := source.Resolve(ctx, sess, c)
 		if err != nil {
 			return err
 		}
-		req.Image = disk
-		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetName(), c.Machines.CreateMachine, req)
+		req.Spec.Image = disk
+		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return showNew(ctx, sess, c, res.GetMachine(), req.GetStopped(), wait, *f)
+		return showNew(ctx, sess, c, res.GetResource().GetMachine(), req.GetSpec().GetStopped(), wait, *f)
 	})
 	command.GroupFlags(cmd, runFlagGroups)
 	return cmd
@@ -107,22 +107,22 @@ func (r *runFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringArrayVar(&r.volumes, "volume", nil,
 		"mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	imagecmd.AddPullFlag(cmd, &r.pull)
-	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
 	_ = f.MarkHidden("firmware") // the disk is built for one firmware
 }
 
-// request builds the CreateMachineRequest from the flags. The request's image field holds the image
+// request builds the machine from the flags. The request's image field holds the image
 // source exactly as the user gave it. That image has not been imported yet.
-func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMachineRequest, error) {
+func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.Machine, error) {
 	own := args
 	if at := cmd.ArgsLenAtDash(); at >= 0 {
 		own, r.container.Arguments = args[:at], args[at:]
 	}
-	r.req.Image = r.image
+	r.req.Spec.Image = r.image
 	if len(own) > 1 {
-		r.req.Image = imagecmd.FileSource(own[1])
+		r.req.Spec.Image = imagecmd.FileSource(own[1])
 	}
-	if r.req.GetImage() == "" {
+	if r.req.GetSpec().GetImage() == "" {
 		return nil, command.Usagef(cmd, "specify what to run with --image IMAGE or a FILE")
 	}
 	if cmd.Flags().Changed("entrypoint") {
@@ -141,7 +141,7 @@ func (r *runFlags) request(cmd *cobra.Command, args []string) (*argonv1.CreateMa
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	r.container.Secrets = append(files, variables...)
-	if r.req.Volumes, err = workload.ParseAppVolumes(r.volumes); err != nil {
+	if r.req.Spec.Volumes, err = workload.ParseAppVolumes(r.volumes); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
 	r.volumes = nil // keep them out of spec.VolumeIds, which requires existing volumes

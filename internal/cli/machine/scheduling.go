@@ -70,8 +70,8 @@ func (s *schedulingFlags) putLabels(m *argonv1.MachineSpec) error {
 	return nil
 }
 
-func startOrderCell(v *argonv1.MachineView) output.Cell {
-	s := v.GetMachine().GetSpec()
+func startOrderCell(v *argonv1.Machine) output.Cell {
+	s := v.GetSpec()
 	switch delay := s.GetStartDelay().AsDuration(); {
 	case s.GetStartOrder() == 0:
 		return output.Plain("")
@@ -81,13 +81,13 @@ func startOrderCell(v *argonv1.MachineView) output.Cell {
 	return output.Number(s.GetStartOrder())
 }
 
-func hugePagesCell(v *argonv1.MachineView) output.Cell {
-	size := cliflag.ByteSize(v.GetMachine().GetSpec().GetHugePageBytes())
+func hugePagesCell(v *argonv1.Machine) output.Cell {
+	size := cliflag.ByteSize(v.GetSpec().GetHugePageBytes())
 	return output.Plain(size.String())
 }
 
-func hostDevicesCell(v *argonv1.MachineView) output.Cell {
-	pools, allocated := slices.Clone(v.GetMachine().GetSpec().GetDevicePools()), v.GetMachine().GetAssignment().GetDevices()
+func hostDevicesCell(v *argonv1.Machine) output.Cell {
+	pools, allocated := slices.Clone(v.GetSpec().GetDevicePools()), v.GetStatus().GetDevices()
 	for i := range min(len(pools), len(allocated)) {
 		pools[i] += " (" + allocated[i].GetAddress() + ")"
 	}

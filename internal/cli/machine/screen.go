@@ -38,7 +38,7 @@ Unix socket that only you can access.`,
   argon machine vnc web --listen 127.0.0.1:5901
   argon machine vnc web --listen /tmp/web.vnc & vncviewer /tmp/web.vnc`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:0",
 		"`ADDRESS` to listen on (port 0 selects a free port), or the path of a Unix socket")
@@ -205,7 +205,7 @@ func screenshotCommand(sess *session.Session) *cobra.Command {
 operating systems show nothing on the screen after boot; use the console.`,
 		Example:           "  argon machine screenshot web web.png",
 		Args:              command.Takes("NAME", "FILE"),
-		ValidArgsFunction: completion.ThenFiles(sess, completion.MachineNames),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.Names[*argonv1.Machine]),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			picture, err := screenshot(ctx, c, args[0])
 			if err != nil {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -43,12 +45,13 @@ A configuration that no server could provide is rejected.`,
   argon machine set web --label env=test --label owner=
   argon machine set web --cpus 4 --revision 5120  # only if unchanged since`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
 	spec.add(cmd)
-	req := &argonv1.SetMachineRequest{}
+	want := &argonv1.MachineSpec{}
+	req := &client.Change{Spec: want, Devices: &client.Devices{}}
 	var parts partFlags
 	parts.add(sess, cmd, req)
 	var networks []string
@@ -56,7 +59,7 @@ A configuration that no server could provide is rejected.`,
 		"replace the machine's networks with `NAME[,OPTION...]`, with the options "+network.NICOptions+" (repeatable)")
 	cmd.MarkFlagsMutuallyExclusive("network", "networks")
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
-	flags.Uint32Var(&req.Replicas, "replicas", 0,
+	flags.Uint32Var(&want.Replicas, "replicas", 0,
 		"number of replicas of the volumes created with the machine, and of its checkpoints: 1, 2 or 3")
 	flags.Func("machine-version", "`VERSION` of QEMU's machine type from the next start, such as 9.2, or newest",
 		func(version string) error {
@@ -66,25 +69,32 @@ A configuration that no server could provide is rejected.`,
 			case "newest":
 				version = ""
 			}
-			req.MachineVersion = &version
+			want.MachineVersion = version
 			return nil
 		})
 	flags.Int64Var(&req.Revision, "revision", 0, "fail if the machine has changed since this revision, as shown by 'argon machine show'")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if req.Spec, req.UpdateMask, err = spec.read(cmd); err != nil {
+		settings, mask, err := spec.read(cmd)
+		if err != nil {
 			return err
 		}
+		proto.Merge(want, settings)
+		want.Detach, req.Fields = parts.detach, append([]string{}, mask.GetPaths()...)
+		for _, flag := range []string{"replicas", "machine-version", "detach"} {
+			if flags.Changed(flag) {
+				req.Fields = append(req.Fields, strings.ReplaceAll(flag, "-", "_"))
+			}
+		}
 		if len(networks) > 0 {
-			req.UpdateMask.Paths = append(req.UpdateMask.Paths, "networks")
-			if req.Spec.Networks, err = network.ParseInterfaces(networks); err != nil {
+			req.Fields = append(req.Fields, "networks")
+			if want.Networks, err = network.ParseInterfaces(networks); err != nil {
 				return command.Usagef(cmd, "%v", err)
 			}
 		}
-		if err := cliflag.CheckChangedReplicas(&req.Replicas)(cmd, nil); err != nil {
+		if err := cliflag.CheckChangedReplicas(&want.Replicas)(cmd, nil); err != nil {
 			return err
 		}
-		changes := req.GetReplicas() > 0 || req.MachineVersion != nil || len(req.GetUpdateMask().GetPaths()) > 0
-		if !changes && !slices.ContainsFunc(partFlagNames, flags.Changed) {
+		if len(req.Fields) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {
 			return command.Usagef(cmd, "nothing to change: specify at least one flag")
 		}
 		return parts.read(cmd, req)
@@ -98,19 +108,21 @@ A configuration that no server could provide is rejected.`,
 }
 
 // setMachine changes a machine and prints the changes that are still pending.
-func setMachine(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.SetMachineRequest, f output.Format) error {
-	res, err := c.Machines.SetMachine(ctx, req)
+func setMachine(ctx context.Context, sess *session.Session, c *client.Client, req *client.Change, f output.Format) error {
+	res, err := client.Set[*argonv1.Machine](ctx, c, req)
 	if err != nil {
 		return err
 	}
-	for _, disk := range req.GetCreateDisks() {
+	sess.Warn(res.GetWarnings())
+	spec, _ := req.Spec.(*argonv1.MachineSpec)
+	for _, disk := range spec.GetNewDisks() {
 		fmt.Fprintf(sess.Err, "volume %s created\n", disk.GetName())
 	}
 	for _, what := range res.GetPendingRestart() {
-		fmt.Fprintf(sess.Err, "machine %s: at the next start: %s\n", req.GetName(), what)
+		fmt.Fprintf(sess.Err, "machine %s: at the next start: %s\n", req.Name, what)
 	}
-	for _, what := range res.GetMachine().GetPendingHotplug() {
-		fmt.Fprintf(sess.Err, "machine %s: %s\n", req.GetName(), what)
+	for _, what := range res.GetResource().GetMachine().GetStatus().GetPendingHotplug() {
+		fmt.Fprintf(sess.Err, "machine %s: %s\n", req.Name, what)
 	}
-	return printMachine(sess, f, res.GetMachine())
+	return printMachine(sess, f, res.GetResource().GetMachine())
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/renameio/v2"
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -25,7 +26,7 @@ import (
 )
 
 func importCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.CreateMachineRequest{}
+	req := &argonv1.Machine{Meta: &argonv1.Meta{}, Spec: &argonv1.MachineSpec{}}
 	spec := defaultSpec()
 	var format string
 	var ports, networks []string
@@ -66,17 +67,19 @@ all writes stopped, and the machine then replaces the host.`,
 	f := cliflag.AddFormat(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&format, "format", "", strings.Join(transfer.ImageFormats, ", ")+" (default: autodetected)")
-	flags.Uint32Var(&req.Replicas, "replicas", 0, "number of replicas of each disk in the mirror: 1, 2 or 3 (default 2)")
+	flags.Uint32Var(&req.Spec.Replicas, "replicas", 0, "number of replicas of each disk in the mirror: 1, 2 or 3 (default 2)")
 	spec.add(cmd)
 	workload.AddPublish(cmd, &ports)
 	addNetworks(sess, cmd, &networks)
-	cliflag.AddStorage(cmd, &req.Storage)
+	cliflag.AddStorage(cmd, &req.Spec.Storage)
 	running.add(cmd)
 	completion.Words(cmd, "format", transfer.ImageFormats...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if req.Spec, _, err = spec.read(cmd); err != nil {
+		settings, _, err := spec.read(cmd)
+		if err != nil {
 			return err
 		}
+		proto.Merge(req.Spec, settings)
 		if req.Spec.Ports, err = workload.ParsePorts(ports); err != nil {
 			return command.Usagef(cmd, "%v", err)
 		}
@@ -85,10 +88,10 @@ all writes stopped, and the machine then replaces the host.`,
 				return command.Usagef(cmd, "%v", err)
 			}
 		}
-		return cmp.Or(transfer.CheckImageFormat(cmd, format), cliflag.CheckReplicas(cmd, req.GetReplicas()))
+		return cmp.Or(transfer.CheckImageFormat(cmd, format), cliflag.CheckReplicas(cmd, req.GetSpec().GetReplicas()))
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.Stopped = args[0], true
+		req.Meta.Name, req.Spec.Stopped = args[0], true
 		if running.host != "" {
 			made, err := importHost(ctx, sess, c, req, &running)
 			if err != nil || made == nil {
@@ -110,7 +113,7 @@ all writes stopped, and the machine then replaces the host.`,
 type machineImport = transfer.ImportStream[argonv1.ImportMachineRequest, argonv1.ImportMachineResponse]
 
 func importMachine(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest,
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine,
 	disks []vmimport.Upload,
 ) (*argonv1.ImportMachineResponse, error) {
 	bar := &transfer.PhaseBar{Sess: sess}
@@ -175,7 +178,7 @@ atomically.`,
 		Example: `  argon machine export web web.ova
   argon machine export db data.qcow2 --disk 2`,
 		Args:              command.Takes("NAME", "FILE.qcow2|FILE.ova"),
-		ValidArgsFunction: completion.ThenFiles(sess, completion.MachineNames),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.Names[*argonv1.Machine]),
 	}
 	cmd.Flags().Uint32Var(&req.Disk, "disk", 0, "export only the disk with this number, starting at 1")
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file")

@@ -26,7 +26,7 @@ import (
 // importFiles creates a machine from the files of a VM that comes from any supported virtualization
 // product.
 func importFiles(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string,
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, format string,
 	paths []string,
 ) (*argonv1.ImportMachineResponse, error) {
 	if format != "" || slices.ContainsFunc(paths, transfer.IsStream) {
@@ -62,7 +62,7 @@ func importFiles(
 
 // importStreams uploads each source sequentially, without inspecting it.
 func importStreams(
-	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.CreateMachineRequest, format string,
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, format string,
 	paths []string,
 ) (*argonv1.ImportMachineResponse, error) {
 	sources, err := transfer.OpenSources(sess, paths)

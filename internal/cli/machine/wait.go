@@ -28,19 +28,21 @@ type waitGoal struct {
 
 // UntilRunning is the goal of a start. A machine that a user has paused meanwhile has reached it.
 func UntilRunning() waitGoal {
-	return waitGoal{record.Started, argonv1.DesiredState_DESIRED_STATE_RUNNING}
+	return waitGoal{client.IsStarted, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
 // untilRestarted is like UntilRunning, but also waits until the machine has been assigned to a
 // server again. That is the case once its epoch is greater than the "placement" argument.
 func untilRestarted(placement uint64) waitGoal {
-	restarted := func(m *argonv1.Machine) bool { return m.GetAssignment().GetEpoch() > placement && record.Started(m) }
+	restarted := func(m *argonv1.Machine) bool {
+		return m.GetStatus().GetAssignedEpoch() > placement && client.IsStarted(m)
+	}
 	return waitGoal{restarted, argonv1.DesiredState_DESIRED_STATE_RUNNING}
 }
 
 // UntilStopped is the goal of a stop.
 func UntilStopped() waitGoal {
-	return waitGoal{record.Stopped, argonv1.DesiredState_DESIRED_STATE_STOPPED}
+	return waitGoal{client.IsStopped, argonv1.DesiredState_DESIRED_STATE_STOPPED}
 }
 
 // waitAndPrint waits until the machine reaches the goal, and prints it.
@@ -59,8 +61,8 @@ func waitAndPrint(
 
 // AwaitStart waits until a machine runs, unless it is not meant to run.
 func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
-	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: name})
-	if err != nil || res.GetMachine().GetMachine().GetRun().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	res, err := client.Get[*argonv1.Machine](ctx, c, name)
+	if err != nil || res.GetStatus().GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return err
 	}
 	line := sess.StartProgress("machine " + name)
@@ -73,21 +75,20 @@ func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, na
 // failing, makes no progress, has its desired state changed, or exceeds the timeout.
 func Follow(
 	ctx context.Context, c *client.Client, name string, wait cliflag.Wait, want waitGoal, say func(string),
-) (v *argonv1.MachineView, err error) {
+) (v *argonv1.Machine, err error) {
 	w := newMachineWait(name, wait, want, time.Now())
-	err = watch.Until(ctx, c.Machines.WatchMachine, &argonv1.WatchMachineRequest{Name: name},
-		func(res *argonv1.WatchMachineResponse) (bool, error) {
-			v = res.GetMachine()
-			say(statusLine(v))
-			return w.evaluate(v, time.Now())
-		})
+	err = watch.Resource(ctx, c, name, func(now *argonv1.Machine) (bool, error) {
+		v = now
+		say(statusLine(v))
+		return w.evaluate(v, time.Now())
+	})
 	return v, err
 }
 
 // statusLine returns a one-line status of a machine.
-func statusLine(v *argonv1.MachineView) string {
-	m := v.GetMachine()
-	details := v.GetActivity()
+func statusLine(v *argonv1.Machine) string {
+	m := v
+	details := v.GetStatus().GetActivity()
 	if reason := m.GetStatus().GetReason(); reason != "" {
 		details = append([]string{reason}, details...)
 	}
@@ -121,19 +122,19 @@ func newMachineWait(name string, flags cliflag.Wait, want waitGoal, now time.Tim
 
 // evaluate reports whether the machine has reached the state that the command is waiting for. It
 // returns an error if the wait has failed.
-func (w *machineWait) evaluate(v *argonv1.MachineView, now time.Time) (done bool, err error) {
-	m := v.GetMachine()
+func (w *machineWait) evaluate(v *argonv1.Machine, now time.Time) (done bool, err error) {
+	m := v
 	if w.flags.NoWait || w.goal.Reached(m) {
 		return true, nil
 	}
 	reason := cmp.Or(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
-	if m.GetRun().GetDesired() != w.goal.desired {
-		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.FormatEnum(m.GetRun().GetDesired()), reason)
+	if m.GetStatus().GetDesired() != w.goal.desired {
+		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.FormatEnum(m.GetStatus().GetDesired()), reason)
 	}
 	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	looks := fmt.Sprint(statusLine(v), m.GetAssignment().GetEpoch(), m.GetRun().GetResume().GetVerified())
+	looks := fmt.Sprint(statusLine(v), m.GetStatus().GetAssignedEpoch(), m.GetStatus().GetResume().GetVerified())
 	if looks != w.lastSeen || m.GetStatus().GetAwaitsStartOrder() {
 		w.lastSeen, w.changed = looks, now
 	}

@@ -16,11 +16,11 @@ import (
 // Each case is a timeline of observed states and the expected result of the wait.
 func TestWaitForMachine(t *testing.T) {
 	begun := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	is := func(state argonv1.MachineState, reason string, change ...func(*argonv1.MachineView)) *argonv1.MachineView {
-		v := &argonv1.MachineView{Machine: &argonv1.Machine{
-			Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{}, Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-			Status: &argonv1.MachineStatus{State: state, Reason: reason, Since: timestamppb.New(begun)},
-		}}
+	is := func(state argonv1.MachineState, reason string, change ...func(*argonv1.Machine)) *argonv1.Machine {
+		v := &argonv1.Machine{
+			Meta: &argonv1.Meta{Name: "web"}, Spec: &argonv1.MachineSpec{},
+			Status: &argonv1.MachineStatus{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, State: state, Reason: reason, Since: timestamppb.New(begun)},
+		}
 		for _, c := range change {
 			c(v)
 		}
@@ -35,23 +35,23 @@ func TestWaitForMachine(t *testing.T) {
 		stopping = argonv1.MachineState_MACHINE_STATE_STOPPING
 		stopped  = argonv1.MachineState_MACHINE_STATE_STOPPED
 	)
-	assigned := func(v *argonv1.MachineView) { v.Machine.Assignment = &argonv1.Assignment{ServerId: "s1"} }
-	copied := func(line string) func(*argonv1.MachineView) {
-		return func(v *argonv1.MachineView) { v.Activity = []string{line} }
+	assigned := func(v *argonv1.Machine) { v.Status.AssignedServerId = "s1" }
+	copied := func(line string) func(*argonv1.Machine) {
+		return func(v *argonv1.Machine) { v.Status.Activity = []string{line} }
 	}
-	since := func(s int) func(*argonv1.MachineView) {
-		return func(v *argonv1.MachineView) {
-			v.Machine.Status.Since = timestamppb.New(begun.Add(time.Duration(s) * time.Second))
+	since := func(s int) func(*argonv1.Machine) {
+		return func(v *argonv1.Machine) {
+			v.Status.Since = timestamppb.New(begun.Add(time.Duration(s) * time.Second))
 		}
 	}
-	wanted := func(w argonv1.DesiredState, timeout time.Duration) func(*argonv1.MachineView) {
-		return func(v *argonv1.MachineView) {
-			v.Machine.Run.Desired, v.Machine.Spec.StopTimeout = w, durationpb.New(timeout)
+	wanted := func(w argonv1.DesiredState, timeout time.Duration) func(*argonv1.Machine) {
+		return func(v *argonv1.Machine) {
+			v.Status.Desired, v.Spec.StopTimeout = w, durationpb.New(timeout)
 		}
 	}
 	type look struct {
 		at   int // seconds since the start
-		view *argonv1.MachineView
+		view *argonv1.Machine
 	}
 	for _, tt := range []struct {
 		name  string
@@ -63,7 +63,7 @@ func TestWaitForMachine(t *testing.T) {
 		{"runs", cliflag.Wait{}, UntilRunning(), []look{{0, is(pending, "")}, {1, is(running, "")}}, ""},
 		{"paused by a user", cliflag.Wait{}, UntilRunning(), []look{
 			{0, is(paused, "a disk is full")},
-			{1, is(paused, "", func(v *argonv1.MachineView) { v.Machine.Run.Paused = true })},
+			{1, is(paused, "", func(v *argonv1.Machine) { v.Status.Paused = true })},
 		}, ""},
 		{"slow image copy", cliflag.Wait{}, UntilRunning(), []look{
 			{0, is(pending, "volume web is still being created", copied("1 %"))},

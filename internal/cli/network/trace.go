@@ -37,7 +37,7 @@ external source address comes from the routing table of the sender's server.`,
   argon network trace web dns:53 --udp
   argon network trace web 192.0.2.7`,
 		Args:              command.Takes("FROM", "TO[:PORT]"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine], completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.Udp, "udp", false, "trace a UDP packet instead of TCP")

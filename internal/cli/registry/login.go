@@ -7,11 +7,13 @@ import (
 	strings "strings"
 	"unicode/utf8"
 
+	"connectrpc.com/connect"
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -26,13 +28,13 @@ import (
 const maxPasswordInput = 1 << 20
 
 type loginFlags struct {
-	req                       argonv1.SetRegistryRequest
+	req                       argonv1.Registry
 	caFile                    string
 	passwordStdin, fromDocker bool
 }
 
 func loginCommand(sess *session.Session) *cobra.Command {
-	var l loginFlags
+	l := loginFlags{req: argonv1.Registry{Meta: &argonv1.Meta{}, Spec: &argonv1.RegistrySpec{}}}
 	cmd := &cobra.Command{
 		Use: "login HOST[:PORT]", Short: "Store the project's login and CA for a registry",
 		Long: `Checks a login against the registry, and stores it encrypted in the cluster. All
@@ -43,27 +45,30 @@ address (see "argon cluster set --help").`,
   cat token | argon registry login registry.example.com -u ci --password-stdin
   argon registry login registry.example.com --from-docker
   argon registry login registry.example.com:5000 --ca-file ca.pem`,
-		Args: command.Takes("HOST[:PORT]"), ValidArgsFunction: completion.Args(sess, hosts),
+		Args: command.Takes("HOST[:PORT]"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Registry]),
 		PreRunE: l.check,
 	}
 	format, f := cliflag.AddFormat(cmd), cmd.Flags()
-	f.StringVarP(&l.req.Username, "username", "u", "", "log in as the user `NAME`")
+	f.StringVarP(&l.req.Spec.Username, "username", "u", "", "log in as the user `NAME`")
 	f.BoolVar(&l.passwordStdin, "password-stdin", false, "read the password or access token from standard input instead of prompting")
 	f.BoolVar(&l.fromDocker, "from-docker", false, "copy the login that Docker or Podman has stored on this host")
 	f.StringVar(&l.caFile, "ca-file", "", "trust the PEM CA certificates in `FILE` for this registry")
-	f.BoolVar(&l.req.PlainHttp, "plain-http", false, "allow unencrypted HTTP, which exposes the password to the network")
-	f.BoolVar(&l.req.SkipCheck, "no-check", false, "store the settings without contacting the registry")
+	f.BoolVar(&l.req.Spec.PlainHttp, "plain-http", false, "allow unencrypted HTTP, which exposes the password to the network")
+	f.BoolVar(&l.req.Spec.SkipCheck, "no-check", false, "store the settings without contacting the registry")
 	completion.Files(cmd, "ca-file")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		l.req.Name = args[0]
+		l.req.Meta.Name, _ = image.ParseRegistry(args[0]) // PreRunE has checked it.
 		if err := l.read(ctx, sess); err != nil {
 			return fmt.Errorf("registry login: %w", err)
 		}
-		res, err := c.Images.SetRegistry(ctx, &l.req)
+		r, _, err := client.Update(ctx, c, &l.req, schema.SpecPath, "spec.password")
+		if connect.CodeOf(err) == connect.CodeNotFound {
+			r, _, err = client.Create(ctx, c, &l.req)
+		}
 		if err != nil {
 			return err
 		}
-		return output.PrintOne(sess.Out, *format, res.GetRegistry(), columns)
+		return output.PrintOne(sess.Out, *format, r, columns)
 	})
 	return cmd
 }
@@ -72,11 +77,11 @@ func (l *loginFlags) check(cmd *cobra.Command, args []string) error {
 	switch _, err := image.ParseRegistry(args[0]); {
 	case err != nil:
 		return command.Usagef(cmd, "%v", err)
-	case l.fromDocker && l.req.Username != "":
+	case l.fromDocker && l.req.Spec.Username != "":
 		return command.Usagef(cmd, "--from-docker and --username are mutually exclusive")
-	case l.passwordStdin && l.req.Username == "":
+	case l.passwordStdin && l.req.Spec.Username == "":
 		return command.Usagef(cmd, "--password-stdin requires --username")
-	case !l.fromDocker && l.req.Username == "" && l.caFile == "" && !l.req.PlainHttp:
+	case !l.fromDocker && l.req.Spec.Username == "" && l.caFile == "" && !l.req.Spec.PlainHttp:
 		return command.Usagef(cmd, "specify --username, --from-docker, --ca-file or --plain-http")
 	}
 	return nil
@@ -89,26 +94,26 @@ func (l *loginFlags) read(ctx context.Context, sess *session.Session) (err error
 		if ca, err = cliflag.ReadSmallFile("ca-file", l.caFile); err != nil {
 			return err
 		}
-		if l.req.CaPem = string(ca); len(ca) == 0 || !utf8.Valid(ca) {
+		if l.req.Spec.CaPem = string(ca); len(ca) == 0 || !utf8.Valid(ca) {
 			return fmt.Errorf("%s is not a PEM file", l.caFile)
 		}
 	}
 	switch {
 	case l.fromDocker:
 		return l.readDockerLogin(ctx)
-	case l.req.Username == "":
+	case l.req.Spec.Username == "":
 	case l.passwordStdin || !output.IsTerminal(sess.In):
 		password, err = io.ReadAll(io.LimitReader(sess.In, maxPasswordInput))
 	default:
 		password, err = confirm.ReadHidden(ctx, sess, "password")
 	}
-	l.req.Password = strings.TrimRight(string(password), "\r\n")
+	l.req.Spec.Password = strings.TrimRight(string(password), "\r\n")
 	return err
 }
 
 // readDockerLogin reads the configuration of Docker or Podman, including credential helpers.
 func (l *loginFlags) readDockerLogin(ctx context.Context) error {
-	host, err := name.NewRegistry(l.req.Name)
+	host, err := name.NewRegistry(l.req.Meta.Name)
 	if err != nil {
 		return err
 	}
@@ -121,8 +126,8 @@ func (l *loginFlags) readDockerLogin(ctx context.Context) error {
 		return fmt.Errorf("read Docker's login: %w", err)
 	}
 	if stored.Password == "" {
-		return fmt.Errorf("neither Docker nor Podman has a password for %s: use --username", l.req.Name)
+		return fmt.Errorf("neither Docker nor Podman has a password for %s: use --username", l.req.Meta.Name)
 	}
-	l.req.Username, l.req.Password = stored.Username, stored.Password
+	l.req.Spec.Username, l.req.Spec.Password = stored.Username, stored.Password
 	return nil
 }

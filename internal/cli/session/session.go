@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/command"
 )
@@ -129,4 +130,12 @@ func CallWithProgress[Req, Res any](
 ) (*Res, error) {
 	defer s.StartProgress(what).Stop()
 	return method(ctx, req)
+}
+
+// Set is like CallWithProgress, for client.Set.
+func Set[R schema.Object](
+	ctx context.Context, s *Session, c *client.Client, what string, change *client.Change,
+) (*argonv1.UpdateResourceResponse, error) {
+	defer s.StartProgress(what).Stop()
+	return client.Set[R](ctx, c, change)
 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -49,7 +48,7 @@ type accessChange struct{ allow, readOnly bool }
 
 // command completes cmd so that it makes the change.
 func (a *accessChange) command(sess *session.Session, cmd *cobra.Command) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = command.Takes("NAME", "CLIENT"), completion.Args(sess, completion.ShareNames)
+	cmd.Args, cmd.ValidArgsFunction = command.Takes("NAME", "CLIENT"), completion.Args(sess, completion.Names[*argonv1.Share])
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		if machine, ok := strings.CutPrefix(args[1], "machine/"); ok {
@@ -70,7 +69,7 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 	if err != nil {
 		return command.WithAdvice(err, "for a machine, use machine/NAME")
 	}
-	return update(ctx, c, &argonv1.SetShareRequest{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
+	return update(ctx, c, &client.Change{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
 		i := slices.IndexFunc(e.GetAllow(), func(g *argonv1.ShareGrant) bool {
 			p, _ := sharerecord.ParseCIDR(g.GetCidr())
 			return p == prefix
@@ -90,11 +89,11 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 }
 
 func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, name, machine string) error {
-	res, err := c.Machines.GetMachine(ctx, &argonv1.GetMachineRequest{Name: machine})
+	res, err := client.Get[*argonv1.Machine](ctx, c, machine)
 	if err != nil {
 		return err
 	}
-	m := res.GetMachine().GetMachine()
+	m := res
 	mounts, isShare := m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool { return use.GetName() == name }
 	switch has := slices.ContainsFunc(mounts, isShare); {
 	case a.allow && !has:
@@ -109,9 +108,9 @@ func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, nam
 			use.ReadOnly = a.readOnly
 		}
 	}
-	_, err = c.Machines.SetMachine(ctx, &argonv1.SetMachineRequest{
-		Name: machine, Spec: &argonv1.MachineSpec{Shares: mounts},
-		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"shares"}}, Revision: m.GetMeta().GetRevision(),
+	_, err = client.Set[*argonv1.Machine](ctx, c, &client.Change{
+		Name: machine, Revision: m.GetMeta().GetRevision(), Fields: []string{"shares"},
+		Spec: &argonv1.MachineSpec{Shares: mounts},
 	})
 
 	return err

@@ -32,7 +32,7 @@ func mountCommand(sess *session.Session) *cobra.Command {
 it mounted until "argon share unmount", also after a reboot, except while the
 server is drained. The server's workloads do not gain access.`,
 		Example: "  argon share mount home /srv/home --fstab\n  argon share mount home /srv/home --on s2 --read-only",
-		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f, flags := cliflag.AddFormat(cmd), cmd.Flags()
 	wait.Add(cmd)
@@ -88,7 +88,7 @@ func localMount(ctx context.Context, sess *session.Session, c *client.Client, na
 	}
 	server = status.GetServer().GetMeta().GetName()
 	v, err := get(ctx, c, name)
-	return server, slices.Contains(v.GetUsers(), sharerecord.ServerUser(server, path)), err
+	return server, slices.Contains(v.GetStatus().GetUsers(), sharerecord.ServerUser(server, path)), err
 }
 
 func unmountCommand(sess *session.Session) *cobra.Command {
@@ -99,7 +99,7 @@ func unmountCommand(sess *session.Session) *cobra.Command {
 		Long: `Unmounts a share from the local server, unless files in it are open, and removes
 its entry from /etc/fstab. With --on, neither open files nor fstab are checked.`,
 		Example: "  argon share unmount home /srv/home",
-		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args:    command.Takes("NAME", "PATH"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&req.Server, "on", "", "unmount the share from this `SERVER` (default: the local server)")

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -15,14 +16,14 @@ import (
 
 func setCommand(sess *session.Session) *cobra.Command {
 	spec, export, memory := &argonv1.ShareSpec{}, &argonv1.ShareExport{}, cliflag.MemorySize(0)
-	req := &argonv1.SetShareRequest{Spec: spec}
+	req := &client.Change{Spec: spec}
 	var labels cliflag.Labels
 	var wait cliflag.Wait
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a share's settings",
 		Long:    "Changes a share while it is in use. Only --memory restarts the file server.",
 		Example: "  argon share set home --root-squash\n  argon share set home --replicas 3",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f, flags := cliflag.AddFormat(cmd), cmd.Flags()
 	wait.Add(cmd)
@@ -51,7 +52,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return awaitAndPrint(ctx, sess, c, req.GetName(), wait, *f)
+		return awaitAndPrint(ctx, sess, c, req.Name, wait, *f)
 	})
 	return cmd
 }
@@ -60,17 +61,19 @@ func setCommand(sess *session.Session) *cobra.Command {
 const maxAttempts = 5
 
 // update sends req with the share's current access settings, as modified by edit.
-func update(ctx context.Context, c *client.Client, req *argonv1.SetShareRequest, edit func(*argonv1.ShareExport) error) error {
+func update(ctx context.Context, c *client.Client, req *client.Change, edit func(*argonv1.ShareExport) error) error {
+	spec := req.Spec.(*argonv1.ShareSpec)
+	req.Fields = append(schema.PopulatedPaths(spec.ProtoReflect(), ""), "export")
 	for attempt := 1; ; attempt++ {
-		v, err := get(ctx, c, req.GetName())
+		v, err := get(ctx, c, req.Name)
 		if err != nil {
 			return err
 		}
-		req.Spec.Export, req.Revision = v.GetSpec().GetExport(), v.GetMeta().GetRevision()
-		if err := edit(req.GetSpec().GetExport()); err != nil {
+		spec.Export, req.Revision = v.GetSpec().GetExport(), v.GetMeta().GetRevision()
+		if err := edit(spec.GetExport()); err != nil {
 			return err
 		}
-		_, err = c.Shares.SetShare(ctx, req)
+		_, err = client.Set[*argonv1.Share](ctx, c, req)
 		if attempt == maxAttempts || client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
 			return err
 		}
@@ -80,7 +83,7 @@ func update(ctx context.Context, c *client.Client, req *argonv1.SetShareRequest,
 func resizeCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resize NAME SIZE", Short: "Grow a share while it is in use", Example: "  argon share resize home 200GiB",
-		Args: command.Takes("NAME", "SIZE"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args: command.Takes("NAME", "SIZE"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f, size := cliflag.AddFormat(cmd), cliflag.DiskSize()
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
@@ -94,17 +97,19 @@ func resizeCommand(sess *session.Session) *cobra.Command {
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		cliflag.PrintSizeNote(sess, "SIZE", size)
-		res, err := session.CallWithProgress(ctx, sess, "resizing share "+args[0], c.Shares.SetShare,
-			&argonv1.SetShareRequest{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
+		res, err := session.Set[*argonv1.Share](ctx, sess, c, "resizing share "+args[0],
+			&client.Change{Name: args[0], Spec: &argonv1.ShareSpec{SizeBytes: size.Bytes}})
 		if err != nil {
 			return err
 		}
-		if res.GetShare().GetSubvolume() != nil {
+		if res.GetResource().GetShare().GetStatus().GetSubvolume() != nil {
 			return printShare(ctx, sess, c, args[0], *f)
 		}
 		// The controller grows the volume. This call waits for that, and reports a failure.
-		resize := &argonv1.ResizeVolumeRequest{Name: res.GetShare().GetVolume(), SizeBytes: size.Bytes}
-		if _, err := session.CallWithProgress(ctx, sess, "resizing share "+args[0], c.Volumes.ResizeVolume, resize); err != nil {
+		resize := &client.Change{
+			Name: res.GetResource().GetShare().GetStatus().GetVolume(), Spec: &argonv1.VolumeSpec{SizeBytes: size.Bytes},
+		}
+		if _, err := session.Set[*argonv1.Volume](ctx, sess, c, "resizing share "+args[0], resize); err != nil {
 			return err
 		}
 		return printShare(ctx, sess, c, args[0], *f)

@@ -20,7 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/fileserver"
@@ -47,7 +46,7 @@ to read its logs, or to stop, start or restart it.`
 
 func createCommand(sess *session.Session) *cobra.Command {
 	spec := &argonv1.ShareSpec{Export: &argonv1.ShareExport{}}
-	req := &argonv1.CreateShareRequest{Spec: spec}
+	req := &argonv1.Share{Meta: &argonv1.Meta{}, Spec: spec}
 	size, memory := cliflag.DiskSize(), cliflag.MemorySize(0)
 	var from string
 	var wait cliflag.Wait
@@ -75,21 +74,21 @@ With --snapshot, the share is a clone of another share's snapshot. Add
 	flags.StringVar(&spec.Store, "store", "", "`STORE` for the files: mirror or a Ceph store (default: the cluster's default store)")
 	flags.StringVar(&from, "snapshot", "", "clone the snapshot `SHARE/SNAPSHOT`")
 	addExportFlags(cmd, spec.GetExport())
-	cliflag.AddLabels(cmd, &req.Labels)
-	cliflag.AddProtection(cmd, &req.DeletionProtection)
+	cliflag.AddLabels(cmd, &req.Meta.Labels)
+	cliflag.AddProtection(cmd, &req.Meta.DeletionProtection)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
-		req.SnapshotShare, req.Snapshot, _ = strings.Cut(from, "/")
-		if from != "" && (req.GetSnapshotShare() == "" || req.GetSnapshot() == "") {
+		req.Spec.SnapshotShare, req.Spec.Snapshot, _ = strings.Cut(from, "/")
+		if from != "" && (req.GetSpec().GetSnapshotShare() == "" || req.GetSpec().GetSnapshot() == "") {
 			return command.Usagef(cmd, "invalid --snapshot %q (want SHARE/SNAPSHOT, such as home/monday)", from)
 		}
 		return checkNonZero(cmd, map[string]uint64{"size": size.Bytes, "memory": memory.Bytes, "replicas": uint64(spec.GetReplicas())})
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, spec.SizeBytes, spec.MemoryBytes = args[0], size.Bytes, memory.Bytes
-		if _, err := session.CallWithProgress(ctx, sess, "creating share "+req.GetName(), c.Shares.CreateShare, req); err != nil {
+		req.Meta.Name, spec.SizeBytes, spec.MemoryBytes = args[0], size.Bytes, memory.Bytes
+		if _, err := session.CallWithProgress(ctx, sess, "creating share "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req)); err != nil {
 			return err
 		}
-		return awaitAndPrint(ctx, sess, c, req.GetName(), wait, *f)
+		return awaitAndPrint(ctx, sess, c, req.GetMeta().GetName(), wait, *f)
 	})
 	return cmd
 }
@@ -142,7 +141,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show a share, its clients and its fstab entry", Example: "  argon share show home",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -163,7 +162,7 @@ func snapshotCommand(sess *session.Session) *cobra.Command {
 that clients had synced or closed. Browse it by cloning it with "argon share
 create --snapshot". In a Ceph store, it is also in the share's .snap directory.`,
 		Example: "  argon share snapshot home monday\n  argon share snapshot home monday --remove",
-		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, completion.ShareNames),
+		Args:    command.Takes("NAME", "SNAPSHOT"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the snapshot instead of taking it")
@@ -196,15 +195,15 @@ func removeCommand(sess *session.Session) *cobra.Command {
 a workload or a server has access to it. Hosts that mount it through an allowed
 CIDR are not checked: unmount it there first.`,
 		Example: "  argon share rm home",
-		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.ShareNames),
+		Args:    command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Share]),
 	}
 	yes.Add(cmd)
 	abandon := cmd.Flags().Bool("abandon", false, "remove the share even if its Ceph store fails to delete the files")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "share %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "share", name, func(accepted []string) error {
-				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Shares.RemoveShare,
-					&argonv1.RemoveShareRequest{Name: name, AcceptedLosses: accepted, Abandon: *abandon})
+				_, err := session.CallWithProgress(ctx, sess, "removing share "+name, c.Resources.DeleteResource,
+					&argonv1.DeleteResourceRequest{Kind: "share", Name: name, AcceptedLosses: accepted, Abandon: *abandon})
 				return err
 			})
 		})
@@ -224,11 +223,11 @@ func serveCommand(sess *session.Session) *cobra.Command {
 	}
 }
 
-func get(ctx context.Context, c *client.Client, name string) (*argonv1.ShareView, error) {
-	res, err := c.Shares.GetShare(ctx, &argonv1.GetShareRequest{Name: name})
-	return res.GetShare(), err
+func get(ctx context.Context, c *client.Client, name string) (*argonv1.Share, error) {
+	res, err := client.Get[*argonv1.Share](ctx, c, name)
+	return res, err
 }
 
-func list(ctx context.Context, c *client.Client) ([]*argonv1.ShareView, error) {
-	return query.Collect(client.All(ctx, c.Shares.ListShares, &argonv1.ListSharesRequest{}, (*argonv1.ListSharesResponse).GetShares))
+func list(ctx context.Context, c *client.Client) ([]*argonv1.Share, error) {
+	return client.List[*argonv1.Share](ctx, c, "", nil)
 }

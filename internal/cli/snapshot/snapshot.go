@@ -40,7 +40,7 @@ type MachineFlag struct{ name string }
 
 func (m *MachineFlag) add(sess *session.Session, cmd *cobra.Command) {
 	cmd.Flags().StringVar(&m.name, "machine", "", "use all volumes of this machine instead of a single volume")
-	completion.Flag(sess, cmd, "machine", completion.MachineNames)
+	completion.Flag(sess, cmd, "machine", completion.Names[*argonv1.Machine])
 }
 
 // takes returns a validator for the command's arguments. They must be VOLUME NAME or VOLUME/NAME.
@@ -112,7 +112,7 @@ snapshotted at the same instant.`,
 		Example: `  argon snapshot create db monday
   argon snapshot create --machine web before-upgrade`,
 		Args:              m.takes(false),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	m.add(sess, cmd)
@@ -145,7 +145,7 @@ is recorded as quiesced; otherwise it is crash-consistent. List, remove and roll
 back to it with argon snapshot ls|rm|rollback --machine NAME.`,
 		Example:           "  argon machine snapshot web before-upgrade",
 		Args:              command.Takes("NAME", "SNAPSHOT"),
-		ValidArgsFunction: completion.Args(sess, completion.MachineNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -162,7 +162,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Example: `  argon snapshot ls
   argon snapshot ls db -o json | jq -r '.[].snapshot.name'
   argon snapshot ls --machine web`,
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 || len(args) == 1 && m.name != "" {
@@ -335,12 +335,12 @@ must not be in use by a running machine or a connected client.`,
 			return err
 		}
 		for _, v := range res.GetVolumes() {
-			name := v.GetVolume().GetMeta().GetName()
+			name := v.GetMeta().GetName()
 			if noWait {
 				fmt.Fprintf(sess.Out, "volume %s is being rolled back to snapshot %s\n", name, p.name)
 				continue
 			}
-			if _, err := watch.Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool { return v.GetRollbackTo() == 0 }); err != nil {
+			if _, err := watch.Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool { return v.GetStatus().GetRollbackTo() == 0 }); err != nil {
 				return err
 			}
 			fmt.Fprintf(sess.Out, "volume %s rolled back to snapshot %s\n", name, p.name)
@@ -365,7 +365,7 @@ func Complete(sess *session.Session, m *MachineFlag) cobra.CompletionFunc {
 		case m != nil && m.name != "":
 			req.Machine = m.name
 		case len(args) == 0:
-			return completion.Lookup(sess, cmd, completion.VolumeNames)
+			return completion.Lookup(sess, cmd, completion.Names[*argonv1.Volume])
 		default:
 			req.Volume = args[0]
 		}

@@ -13,31 +13,31 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 )
 
-type view = *argonv1.StoreView
+type view = *argonv1.Store
 
 func textColumn(name string, value func(view) string) output.Column[view] {
 	return output.Column[view]{Name: name, Value: func(v view) output.Cell { return output.Plain(value(v)) }}
 }
 
 var columns = []output.Column[view]{
-	textColumn("name", func(v view) string { return v.GetStore().GetMeta().GetName() }),
+	textColumn("name", func(v view) string { return v.GetMeta().GetName() }),
 	textColumn("type", func(v view) string {
 		if v.GetSpec().GetExternal() != nil {
 			return "ceph (external)"
 		}
 		return "ceph"
 	}),
-	{Name: "state", Value: func(v view) output.Cell { return state(v.GetStore()) }},
+	{Name: "state", Value: func(v view) output.Cell { return state(v) }},
 	{Name: "used", Value: func(v view) output.Cell {
-		if s := v.GetStore().GetStatus(); s.GetUsedBytes()+s.GetAvailableBytes() > 0 {
+		if s := v.GetStatus(); s.GetUsedBytes()+s.GetAvailableBytes() > 0 {
 			return output.Usage(s.GetUsedBytes(), s.GetUsedBytes()+s.GetAvailableBytes())
 		}
 		return output.Plain("")
 	}},
-	{Name: "volumes", Value: func(v view) output.Cell { return output.Number(v.GetVolumes()) }},
-	{Name: "shares", Value: func(v view) output.Cell { return output.Number(v.GetShares()) }},
+	{Name: "volumes", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetVolumes()) }},
+	{Name: "shares", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetShares()) }},
 	textColumn("default", func(v view) string {
-		if v.GetIsDefault() {
+		if v.GetStatus().GetIsDefault() {
 			return "yes"
 		}
 		return ""
@@ -46,25 +46,25 @@ var columns = []output.Column[view]{
 
 var details = []output.Column[view]{
 	textColumn("detail", func(v view) string {
-		if status := v.GetStore().GetStatus(); status.GetHealth() != 0 {
+		if status := v.GetStatus(); status.GetHealth() != 0 {
 			return status.GetDetail()
 		}
 		return nextStep(v)
 	}),
 	textColumn("replicas", func(v view) string {
-		if v.GetFailureDomain() == "" {
+		if v.GetStatus().GetFailureDomain() == "" {
 			return ""
 		}
-		return fmt.Sprintf("%d, one per %s", v.GetSpec().GetReplicas(), v.GetFailureDomain())
+		return fmt.Sprintf("%d, one per %s", v.GetSpec().GetReplicas(), v.GetStatus().GetFailureDomain())
 	}),
 	textColumn("monitors", monitors),
 	textColumn("disks", disks),
-	textColumn("fsid", func(v view) string { return v.GetStore().GetCeph().GetFsid() }),
-	textColumn("user", func(v view) string { return "client." + v.GetStore().GetCeph().GetUser() }),
-	textColumn("pool", func(v view) string { return v.GetStore().GetCeph().GetPool() }),
-	textColumn("file system", func(v view) string { return v.GetStore().GetCeph().GetFileSystem() }),
+	textColumn("fsid", func(v view) string { return v.GetStatus().GetCeph().GetFsid() }),
+	textColumn("user", func(v view) string { return "client." + v.GetStatus().GetCeph().GetUser() }),
+	textColumn("pool", func(v view) string { return v.GetStatus().GetCeph().GetPool() }),
+	textColumn("file system", func(v view) string { return v.GetStatus().GetCeph().GetFileSystem() }),
 	{Name: "scrubbed", Value: func(v view) output.Cell {
-		s := v.GetStore().GetStatus()
+		s := v.GetStatus()
 		if n := s.GetInconsistentGroups(); n > 0 {
 			return output.Cell{Text: english.Plural(int(n), "inconsistent placement group", ""), Color: output.Red}
 		}
@@ -74,7 +74,7 @@ var details = []output.Column[view]{
 
 func state(s *argonv1.Store) output.Cell {
 	switch health := s.GetStatus().GetHealth(); {
-	case s.GetRemoving():
+	case s.GetMeta().GetDeleting():
 		return output.Cell{Text: "removing", Color: output.Yellow}
 	case health == cephrecord.StoreUnavailable:
 		return output.Cell{Text: "unavailable", Color: output.Red}
@@ -104,19 +104,19 @@ func StatusCell(status *argonv1.StatusResponse) (summary output.Cell) {
 
 func monitors(v view) string {
 	var parts []string
-	for _, m := range v.GetStore().GetDeployment().GetMonitors() {
-		text := v.GetServerNames()[m.GetServerId()]
+	for _, m := range v.GetStatus().GetDeployment().GetMonitors() {
+		text := v.GetStatus().GetServerNames()[m.GetServerId()]
 		if !m.GetJoined() || m.GetProblem() != "" {
 			text += " (" + cmp.Or(m.GetProblem(), "joining") + ")"
 		}
 		parts = append(parts, text)
 	}
-	return cmp.Or(strings.Join(parts, ", "), v.GetStore().GetCeph().GetMonitors())
+	return cmp.Or(strings.Join(parts, ", "), v.GetStatus().GetCeph().GetMonitors())
 }
 
 func disks(v view) string {
 	var parts []string
-	for _, d := range v.GetStore().GetDeployment().GetDisks() {
+	for _, d := range v.GetStatus().GetDeployment().GetDisks() {
 		condition := record.FormatEnum(d.GetPhase())
 		if d.GetPhase() == cephrecord.OSDActive && !d.GetUp() {
 			condition = "down"
@@ -124,7 +124,7 @@ func disks(v view) string {
 		if d.GetWaitingFor() != "" {
 			condition += ", waiting for " + d.GetWaitingFor()
 		}
-		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetServerNames()[d.GetServerId()],
+		parts = append(parts, fmt.Sprintf("%s on %s (%s)", cephrecord.OSDName(d), v.GetStatus().GetServerNames()[d.GetServerId()],
 			cmp.Or(d.GetProblem(), condition)))
 	}
 	return strings.Join(parts, ", ")
@@ -132,9 +132,9 @@ func disks(v view) string {
 
 // nextStep describes the step that the creation of a store is waiting for.
 func nextStep(v view) string {
-	d := v.GetStore().GetDeployment()
+	d := v.GetStatus().GetDeployment()
 	step := func(daemon, serverID, problem string) string {
-		return strings.TrimSuffix(fmt.Sprintf("starting %s on %s: %s", daemon, v.GetServerNames()[serverID], problem), ": ")
+		return strings.TrimSuffix(fmt.Sprintf("starting %s on %s: %s", daemon, v.GetStatus().GetServerNames()[serverID], problem), ": ")
 	}
 	for _, m := range d.GetMonitors() {
 		if !m.GetJoined() || m.GetProblem() != "" {

@@ -17,7 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -47,11 +46,11 @@ device that holds data or is in use is rejected. Add and remove disks later with
 	cmd.Flags().StringArrayVar(&spec.Disks, "disk", nil, "empty block device, as `SERVER:PATH` (repeatable)")
 	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0,
 		"store `N` replicas of all data: 1, 2 or 3 (default 3, or the number of servers with disks if lower)")
-	return creation(sess, cmd, func() (*argonv1.CreateStoreRequest, error) {
+	return creation(sess, cmd, func() (*argonv1.Store, error) {
 		if len(spec.GetDisks()) == 0 {
 			return nil, command.Usagef(cmd, "at least one --disk is required")
 		}
-		return &argonv1.CreateStoreRequest{Spec: spec}, cliflag.CheckChangedReplicas(&spec.Replicas)(cmd, nil)
+		return &argonv1.Store{Meta: &argonv1.Meta{}, Spec: spec}, cliflag.CheckChangedReplicas(&spec.Replicas)(cmd, nil)
 	})
 }
 
@@ -69,7 +68,7 @@ stored encrypted. The Ceph user must be allowed to blocklist clients.`,
 	cmd.Flags().StringVar(&to.FileSystem, "fs", "", "`NAME` of an existing CephFS file system for shares")
 	addKeyringFlags(cmd, &keyring, &to.User)
 	completion.Files(cmd, "conf")
-	return creation(sess, cmd, func() (*argonv1.CreateStoreRequest, error) {
+	return creation(sess, cmd, func() (*argonv1.Store, error) {
 		if conf == "" || keyring == "" || to.GetPool() == "" {
 			return nil, command.Usagef(cmd, "--conf, --keyring and --pool are required")
 		}
@@ -82,8 +81,8 @@ stored encrypted. The Ceph user must be allowed to blocklist clients.`,
 			return nil, fmt.Errorf("read %s: %w", conf, err)
 		}
 		sess.Warn(warnings)
-		req := &argonv1.CreateStoreRequest{Spec: &argonv1.StoreSpec{External: to}}
-		to.User, req.Key, err = readKeyring(keyring, to.GetUser())
+		req := &argonv1.Store{Meta: &argonv1.Meta{}, Spec: &argonv1.StoreSpec{External: to}}
+		to.User, req.Spec.Key, err = readKeyring(keyring, to.GetUser())
 		return req, err
 	})
 }
@@ -95,7 +94,7 @@ func addKeyringFlags(cmd *cobra.Command, keyring, user *string) {
 }
 
 // creation completes a command that creates a store and waits until the store is ready.
-func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv1.CreateStoreRequest, error)) *cobra.Command {
+func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv1.Store, error)) *cobra.Command {
 	var wait cliflag.Wait
 	wait.AddBounded(cmd, 10*time.Minute)
 	f, engine := cliflag.AddFormat(cmd), cmd.Flags().String("type", "ceph", "storage engine; only ceph is supported")
@@ -112,13 +111,13 @@ func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv
 		if err != nil {
 			return err
 		}
-		req.Name = args[0]
-		res, err := session.CallWithProgress(ctx, sess, "checking store "+req.GetName(), c.Stores.CreateStore, req)
+		req.Meta.Name = args[0]
+		res, err := session.CallWithProgress(ctx, sess, "checking store "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		v := res.GetStore()
+		v := res.GetResource().GetStore()
 		if !wait.NoWait {
 			if v, err = await(ctx, sess, c, v, wait.Timeout); err != nil {
 				return err
@@ -131,12 +130,12 @@ func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv
 
 // await shows progress until the leader has reported the store's health. A timeout of 0 means no limit.
 func await(
-	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.StoreView, timeout time.Duration,
-) (*argonv1.StoreView, error) {
-	name, began := v.GetStore().GetMeta().GetName(), time.Now()
+	ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.Store, timeout time.Duration,
+) (*argonv1.Store, error) {
+	name, began := v.GetMeta().GetName(), time.Now()
 	progress := sess.StartProgress(nextStep(v))
 	defer progress.Stop()
-	for v.GetStore().GetStatus().GetHealth() == 0 {
+	for v.GetStatus().GetHealth() == 0 {
 		if timeout > 0 && time.Since(began) > timeout {
 			return nil, fmt.Errorf("store %s is not ready after %v (%s): its creation continues; see `argon store show %[1]s`",
 				name, timeout, nextStep(v))
@@ -171,7 +170,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show NAME", Short: "Show a store's health, monitors and disks", Example: "  argon store show big",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, Names),
+		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Store]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -185,30 +184,30 @@ func showCommand(sess *session.Session) *cobra.Command {
 }
 
 func setCommand(sess *session.Session) *cobra.Command {
-	req, keyring := &argonv1.SetStoreRequest{}, ""
+	spec, keyring := &argonv1.StoreSpec{External: &argonv1.CephConnection{}}, ""
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Change a store's replicas, monitors or key",
 		Example: "  argon store set big --replicas 3\n  argon store set old --keyring new.keyring",
-		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, Names),
-		PreRunE: cliflag.CheckChangedReplicas(&req.Replicas),
+		Args:    command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Store]),
+		PreRunE: cliflag.CheckChangedReplicas(&spec.Replicas),
 	}
 	f := cliflag.AddFormat(cmd)
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "store `N` replicas of all data in a deployed store: 1, 2 or 3")
-	cmd.Flags().StringVar(&req.Monitors, "monitors", "", "comma-separated monitor `ADDRESSES` of an external store")
-	addKeyringFlags(cmd, &keyring, &req.User)
+	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "store `N` replicas of all data in a deployed store: 1, 2 or 3")
+	cmd.Flags().StringVar(&spec.External.Monitors, "monitors", "", "comma-separated monitor `ADDRESSES` of an external store")
+	addKeyringFlags(cmd, &keyring, &spec.NewUser)
 	cmd.MarkFlagsOneRequired("replicas", "monitors", "keyring")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
-		if req.Name = args[0]; keyring != "" {
-			if req.User, req.Key, err = readKeyring(keyring, req.GetUser()); err != nil {
+		if keyring != "" {
+			if spec.NewUser, spec.Key, err = readKeyring(keyring, spec.GetNewUser()); err != nil {
 				return err
 			}
 		}
-		res, err := session.CallWithProgress(ctx, sess, "changing store "+req.GetName(), c.Stores.SetStore, req)
+		res, err := session.Set[*argonv1.Store](ctx, sess, c, "changing store "+args[0], &client.Change{Name: args[0], Spec: spec})
 		if err != nil {
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return output.PrintOne(sess.Out, *f, res.GetStore(), columns)
+		return output.PrintOne(sess.Out, *f, res.GetResource().GetStore(), columns)
 	})
 	return cmd
 }
@@ -220,14 +219,14 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Long: `Removes stores that have no volumes or shares. The Ceph cluster of a deployed
 store is destroyed, and its disks are released. An external Ceph cluster is left
 unchanged.`,
-		Example: "  argon store rm big", Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, Names),
+		Example: "  argon store rm big", Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Store]),
 	}
 	yes.Add(cmd)
 	force := cmd.Flags().Bool("force", false, "do not wait for servers that are down, or for volumes and shares that are being removed")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "store %s removed", func(name string) error {
 			v, err := get(ctx, c, name)
-			if v.GetStore().GetDeployment() != nil {
+			if v.GetStatus().GetDeployment() != nil {
 				err = confirm.Ask(ctx, sess, yes, []string{
 					"The Ceph cluster of store " + name +
 						" will be destroyed, including any pools that were created outside Argon.",
@@ -236,25 +235,21 @@ unchanged.`,
 			if err != nil {
 				return err
 			}
-			req := &argonv1.RemoveStoreRequest{Name: name, Force: *force, Revision: v.GetStore().GetMeta().GetRevision()}
-			_, err = session.CallWithProgress(ctx, sess, "removing store "+name, c.Stores.RemoveStore, req)
+			req := &argonv1.DeleteResourceRequest{
+				Kind: "store", Name: name, Revision: v.GetMeta().GetRevision(), Abandon: *force,
+			}
+			_, err = session.CallWithProgress(ctx, sess, "removing store "+name, c.Resources.DeleteResource, req)
 			return err
 		})
 	})
 	return cmd
 }
 
-func get(ctx context.Context, c *client.Client, name string) (*argonv1.StoreView, error) {
-	res, err := c.Stores.GetStore(ctx, &argonv1.GetStoreRequest{Name: name})
-	return res.GetStore(), err
+func get(ctx context.Context, c *client.Client, name string) (*argonv1.Store, error) {
+	res, err := client.Get[*argonv1.Store](ctx, c, name)
+	return res, err
 }
 
-func list(ctx context.Context, c *client.Client) ([]*argonv1.StoreView, error) {
-	return query.Collect(client.All(ctx, c.Stores.ListStores, &argonv1.ListStoresRequest{}, (*argonv1.ListStoresResponse).GetStores))
-}
-
-// Names lists the Ceph stores for shell completion.
-func Names(ctx context.Context, c *client.Client) ([]string, error) {
-	all, err := list(ctx, c)
-	return completion.RecordNames(all, (*argonv1.StoreView).GetStore), err
+func list(ctx context.Context, c *client.Client) ([]*argonv1.Store, error) {
+	return client.List[*argonv1.Store](ctx, c, "", nil)
 }

@@ -24,7 +24,7 @@ clone of a volume that is in use is crash-consistent. It is usable at once. Its
 data is copied in the background, unless --linked is given.`,
 		Example:           "  argon volume clone db db-test\n  argon volume clone db/monday report --linked",
 		Args:              command.Takes("NAME[/SNAPSHOT]", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.Linked, "linked", false,
@@ -53,18 +53,18 @@ func renameCommand(sess *session.Session) *cobra.Command {
 affected. A volume that an app or a share mounts cannot be renamed.`,
 		Example:           "  argon volume rename db db-old",
 		Args:              command.Takes("NAME", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if args[1] == "" {
 			return command.Usagef(cmd, "NEWNAME is empty")
 		}
-		res, err := c.Volumes.SetVolume(ctx, &argonv1.SetVolumeRequest{Name: args[0], NewName: args[1]})
+		res, err := client.Set[*argonv1.Volume](ctx, c, &client.Change{Name: args[0], NewName: args[1]})
 		if err != nil {
 			return err
 		}
-		return printVolume(sess, *f, res.GetVolume())
+		return printVolume(sess, *f, res.GetResource().GetVolume())
 	})
 	return cmd
 }

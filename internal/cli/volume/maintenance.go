@@ -21,7 +21,7 @@ import (
 // This file implements `argon volume resize`, `flatten` and `scrub`.
 
 func resizeCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.ResizeVolumeRequest{}
+	req := &client.Change{}
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
 		Use:   "resize NAME SIZE",
@@ -30,7 +30,7 @@ func resizeCommand(sess *session.Session) *cobra.Command {
 data beyond the new end would be lost.`,
 		Example:           "  argon volume resize db 40GiB",
 		Args:              command.Takes("NAME", "SIZE"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
@@ -41,17 +41,17 @@ data beyond the new end would be lost.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "resizing volume "+req.GetName(), c.Volumes.ResizeVolume, req)
+		req.Name, req.Spec = args[0], &argonv1.VolumeSpec{SizeBytes: size.Bytes}
+		res, err := session.Set[*argonv1.Volume](ctx, sess, c, "resizing volume "+req.Name, req)
 		if err != nil {
 			return err
 		}
-		return printVolume(sess, *f, res.GetVolume())
+		return printVolume(sess, *f, res.GetResource().GetVolume())
 	})
 	return cmd
 }
 
-func printVolume(sess *session.Session, f output.Format, v *argonv1.VolumeView) error {
+func printVolume(sess *session.Session, f output.Format, v *argonv1.Volume) error {
 	return output.PrintOne(sess.Out, f, v, Columns(sess))
 }
 
@@ -66,7 +66,7 @@ copy continues in the background if this command is interrupted. Afterwards the
 image or snapshot can be removed.`,
 		Example:           "  argon volume flatten test\n  argon volume flatten test --no-wait",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for the copy to finish")
@@ -77,7 +77,7 @@ image or snapshot can be removed.`,
 		}
 		view := res.GetVolume()
 		if !noWait {
-			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool { return v.GetBase() == nil })
+			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool { return !v.GetStatus().GetFlattening() })
 			if err != nil {
 				return err
 			}
@@ -98,7 +98,7 @@ known to have the good data. Every volume is also scrubbed automatically once a
 week; see argon cluster set.`,
 		Example:           "  argon volume scrub db --wait\n  argon volume show db",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait for the scrub to finish, and fail if it finds corruption that cannot be repaired")
@@ -110,13 +110,13 @@ week; see argon cluster set.`,
 		view := res.GetVolume()
 		if wait {
 			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool {
-				return v.GetScrub().GetFinished() >= res.GetNumber()
+				return v.GetStatus().GetScrub().GetFinished() >= res.GetNumber()
 			})
 			if err != nil {
 				return err
 			}
 		}
-		s := view.GetVolume().GetScrub()
+		s := view.GetStatus().GetScrub()
 		switch {
 		case *f != output.Table:
 			err = output.PrintData(sess.Out, *f, view)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -39,7 +40,7 @@ checkpoints inherit the required labels, and keep them if they are later removed
 from the volume.`,
 		Example:           "  argon volume set db --replicas 3\n  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cliflag.AddConstraints(cmd, &requested)
@@ -52,12 +53,12 @@ from the volume.`,
 	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", "allow-damage", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		now, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: args[0]})
+		now, err := client.Get[*argonv1.Volume](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		v := now.GetVolume().GetVolume()
-		want := cmp.Or(v.GetStorage(), &argonv1.Storage{})
+		v := now
+		want := cmp.Or(v.GetSpec().GetStorage(), &argonv1.Storage{})
 		if cmd.Flags().Changed("class") {
 			want.Class = requested.GetClass()
 		}
@@ -68,23 +69,21 @@ from the volume.`,
 			want.ServerLabels = nil
 		}
 		proto.Merge(want, &argonv1.Storage{ServerLabels: requested.GetServerLabels()})
-		req := &argonv1.SetVolumeRequest{
-			Name: args[0], Storage: want, Replicas: replicas, DeletionProtection: cliflag.ProtectionChange(cmd),
-			Revision: v.GetMeta().GetRevision(),
-		}
-		req.AllowDamage = allowDamage
-		if !slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
-			req.Storage, req.Revision = nil, 0 // Only the storage settings depend on the record that was read.
+		spec := &argonv1.VolumeSpec{Replicas: replicas, AllowDamage: allowDamage}
+		req := &client.Change{Name: args[0], Spec: spec, DeletionProtection: cliflag.ProtectionChange(cmd)}
+		if slices.ContainsFunc([]string{"class", "only-on", "remove-only-on"}, cmd.Flags().Changed) {
+			req.Fields = append(schema.PopulatedPaths(spec.ProtoReflect(), ""), "storage")
+			spec.Storage, req.Revision = want, v.GetMeta().GetRevision() // They depend on the record that was read.
 		}
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}
-		res, err := c.Volumes.SetVolume(ctx, req)
+		res, err := client.Set[*argonv1.Volume](ctx, c, req)
 		if err != nil {
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return printVolume(sess, *f, res.GetVolume())
+		return printVolume(sess, *f, res.GetResource().GetVolume())
 	})
 	return cmd
 }

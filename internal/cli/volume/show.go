@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,23 +32,23 @@ func showCommand(sess *session.Session) *cobra.Command {
 		Short:             "Show a volume and its replicas",
 		Example:           "  argon volume show db",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: args[0]})
+		res, err := client.Get[*argonv1.Volume](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
 		if *f != output.Table {
-			return output.PrintData(sess.Out, *f, res.GetVolume())
+			return output.PrintData(sess.Out, *f, res)
 		}
-		return showVolume(ctx, sess, c, res.GetVolume())
+		return showVolume(ctx, sess, c, res)
 	})
 	return cmd
 }
 
-func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.VolumeView) error {
+func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v *argonv1.Volume) error {
 	byID, err := query.ServersByID(ctx, c)
 	if err != nil {
 		return err
@@ -56,25 +57,25 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 	if err := output.WriteFields(sheet, v, append(Columns(sess), volumeDetails(sess, byID)...)); err != nil {
 		return err
 	}
-	for _, line := range v.GetActivity() {
+	for _, line := range v.GetStatus().GetActivity() {
 		fmt.Fprintln(sess.Out, "now: "+line)
 	}
-	for _, r := range v.GetVolume().GetLostRanges() {
+	for _, r := range v.GetStatus().GetLostRanges() {
 		fmt.Fprintf(sess.Out, "warning: bytes %d-%d may be missing data that could not be restored from a backup\n",
 			r.GetStart(), r.GetEnd()-1)
 	}
-	if replicas := v.GetVolume().GetReplicas(); len(replicas) > 0 {
+	if replicas := v.GetStatus().GetReplicas(); len(replicas) > 0 {
 		fmt.Fprintln(sess.Out)
 		if err := output.WriteTable(sheet, replicas, replicaColumns(sess, v, byID)); err != nil {
 			return err
 		}
 	}
-	if len(v.GetVolume().GetSnapshots()) == 0 {
+	if len(v.GetStatus().GetSnapshots()) == 0 {
 		return nil
 	}
 	fmt.Fprintln(sess.Out)
 	list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots,
-		&argonv1.ListSnapshotsRequest{Volume: v.GetVolume().GetMeta().GetName()},
+		&argonv1.ListSnapshotsRequest{Volume: v.GetMeta().GetName()},
 		(*argonv1.ListSnapshotsResponse).GetSnapshots))
 	if err != nil {
 		return err
@@ -82,10 +83,10 @@ func showVolume(ctx context.Context, sess *session.Session, c *client.Client, v 
 	return output.WriteTable(sheet, list, snapshot.Columns(sess))
 }
 
-func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[string]string) []output.Column[*argonv1.Replica] {
+func replicaColumns(sess *session.Session, v *argonv1.Volume, byID map[string]string) []output.Column[*argonv1.Replica] {
 	type replica = *argonv1.Replica
 	usage := func(r replica) *argonv1.ReplicaUsage {
-		for _, u := range v.GetUsage() {
+		for _, u := range v.GetStatus().GetUsage() {
 			if u.GetReplicaId() == r.GetId() {
 				return u
 			}
@@ -118,51 +119,53 @@ func replicaColumns(sess *session.Session, v *argonv1.VolumeView, byID map[strin
 }
 
 // volumeDetails returns the columns that are shown only for a single volume.
-func volumeDetails(sess *session.Session, servers map[string]string) []output.Column[*argonv1.VolumeView] {
-	type view = *argonv1.VolumeView
+func volumeDetails(sess *session.Session, servers map[string]string) []output.Column[*argonv1.Volume] {
+	type view = *argonv1.Volume
 	return []output.Column[view]{
 		{Name: "store", Value: func(v view) output.Cell {
-			if i := record.RBDImage(v.GetVolume()); i != nil {
-				return output.Plain(fmt.Sprintf("%s (RBD image %s)", i.GetStore(), i.GetName()))
+			for _, i := range v.GetStatus().GetRbdImages() {
+				if i.GetStore() == v.GetStatus().GetStore() && i.GetState() != record.RBDRemoving {
+					return output.Plain(fmt.Sprintf("%s (RBD image %s)", i.GetStore(), i.GetName()))
+				}
 			}
-			return output.Plain(driver.For(v.GetVolume()).Description().Summary)
+			return output.Plain(driver.For(&catalogv1.Volume{Store: v.GetStatus().GetEngine()}).Description().Summary)
 		}},
-		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetStorage().GetClass()) }},
+		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetSpec().GetStorage().GetClass()) }},
 		{Name: "only on", Value: func(v view) output.Cell {
-			return output.Plain(output.Labels(v.GetVolume().GetStorage().GetServerLabels()))
+			return output.Plain(output.Labels(v.GetSpec().GetStorage().GetServerLabels()))
 		}},
 		{Name: "trusted", Value: trustCell},
-		{Name: "labels", Value: func(v view) output.Cell { return output.Plain(output.Labels(v.GetVolume().GetMeta().GetLabels())) }},
+		{Name: "labels", Value: func(v view) output.Cell { return output.Plain(output.Labels(v.GetMeta().GetLabels())) }},
 		{Name: "primary", Value: func(v view) output.Cell {
-			id := v.GetVolume().GetAttachment().GetServerId()
+			id := v.GetStatus().GetAttachment().GetServerId()
 			return output.Plain(cmp.Or(servers[id], id))
 		}},
-		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetVolume().GetEpoch()) }},
+		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetEpoch()) }},
 		{Name: "condition", Value: func(v view) output.Cell {
-			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetCondition()) + " " + v.GetStatus().GetDetail()))
+			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetPrimary().GetCondition()) + " " + v.GetStatus().GetPrimary().GetDetail()))
 		}},
 		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
-		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetBase()) }},
-		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ", ")) }},
+		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetBase()) }},
+		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetStatus().GetClones(), ", ")) }},
 		{Name: "scrub", Value: func(v view) output.Cell {
-			if record.External(v.GetVolume()) {
-				return output.Plain("by Ceph: see `argon store show " + v.GetVolume().GetStoreName() + "`")
+			if isExternal(v) {
+				return output.Plain("by Ceph: see `argon store show " + v.GetStatus().GetStore() + "`")
 			}
-			return scrubState(sess, v.GetVolume().GetScrub())
+			return scrubState(sess, v.GetStatus().GetScrub())
 		}},
-		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetVolume().GetMeta()) }},
-		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetAdvice()) }},
-		{Name: "id", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetMeta().GetId()) }},
+		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetAdvice()) }},
+		{Name: "id", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
 	}
 }
 
 // usedBytes formats the volume's total usage on all servers.
-func usedBytes(v *argonv1.VolumeView) string {
-	if len(v.GetUsage()) == 0 {
+func usedBytes(v *argonv1.Volume) string {
+	if len(v.GetStatus().GetUsage()) == 0 {
 		return ""
 	}
 	var used, snapshots uint64
-	for _, u := range v.GetUsage() {
+	for _, u := range v.GetStatus().GetUsage() {
 		used += u.GetUsedBytes()
 		snapshots += u.GetSnapshotBytes()
 	}
@@ -196,4 +199,8 @@ func regionsDiffer(n uint64) string {
 		return "1 region differs"
 	}
 	return fmt.Sprintf("%d regions differ", n)
+}
+
+func isExternal(v *argonv1.Volume) bool {
+	return v.GetStatus().GetEngine() == argonv1.VolumeStore_VOLUME_STORE_CEPH
 }

@@ -251,7 +251,7 @@ verified first, so a damaged file changes nothing.
   argon volume import db monday.stream
   argon volume import db tuesday.stream   # the changes since monday`,
 		Args:              transfer.NameAndFiles("FILE|-"),
-		ValidArgsFunction: completion.ThenFiles(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.ThenFiles(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().StringVar(&header.Format, "format", "", "input format: stream, raw, qcow2 or another image format (default: autodetected)")
@@ -306,7 +306,7 @@ func importVolume(
 
 // volumesAndSnapshots returns the completions of the forms NAME and NAME/SNAPSHOT.
 func volumesAndSnapshots(ctx context.Context, c *client.Client) ([]string, error) {
-	volumes, err := completion.VolumeNames(ctx, c)
+	volumes, err := completion.Names[*argonv1.Volume](ctx, c)
 	if err != nil {
 		return nil, err
 	}

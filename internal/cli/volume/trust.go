@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -29,7 +28,7 @@ machine or a client gets write access again. If you do not trust the source of
 the data, use the volume with "argon machine run" instead.`,
 		Example:           "  argon volume trust dbdata",
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -43,8 +42,8 @@ the data, use the volume with "argon machine run" instead.`,
 }
 
 // trustCell shows whether containers may mount a volume.
-func trustCell(v *argonv1.VolumeView) output.Cell {
-	if record.Trusted(v.GetVolume()) {
+func trustCell(v *argonv1.Volume) output.Cell {
+	if v.GetStatus().GetTrusted() {
 		return output.Plain("yes")
 	}
 	return output.Plain("no: containers cannot mount it; see `argon volume trust --help`")

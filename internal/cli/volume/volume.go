@@ -16,7 +16,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/output"
-	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	snapshotcmd "github.com/argon-cluster/argon/internal/cli/snapshot"
 )
@@ -35,7 +34,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 }
 
 func createCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.CreateVolumeRequest{}
+	req := &argonv1.Volume{Meta: &argonv1.Meta{}, Spec: &argonv1.VolumeSpec{}}
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
 		Use:   "create NAME",
@@ -58,37 +57,37 @@ has no snapshots, and ties the machine that uses it to the server.`,
 	var snapshot string
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Var(&size, "size", "volume size, such as 20GiB; a plain number means GiB (default: the size of the image or snapshot)")
-	cmd.Flags().Uint32Var(&req.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
-	cmd.Flags().StringVar(&req.Image, "image", "", "create the volume as a clone of this image")
+	cmd.Flags().Uint32Var(&req.Spec.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
+	cmd.Flags().StringVar(&req.Spec.Image, "image", "", "create the volume as a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
-	cmd.Flags().BoolVar(&req.Trust, "trust", false,
+	cmd.Flags().BoolVar(&req.Spec.Trust, "trust", false,
 		"allow containers to mount the file system of the image or snapshot; see argon volume trust")
-	cmd.Flags().StringVar(&req.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
-	cliflag.AddStorage(cmd, &req.Storage)
-	cliflag.AddProtection(cmd, &req.DeletionProtection)
-	completion.Flag(sess, cmd, "image", completion.ImageNames)
+	cmd.Flags().StringVar(&req.Spec.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
+	cliflag.AddStorage(cmd, &req.Spec.Storage)
+	cliflag.AddProtection(cmd, &req.Meta.DeletionProtection)
+	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
 	completion.Flag(sess, cmd, "snapshot", completion.SnapshotPaths)
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if size.Bytes == 0 && req.GetImage() == "" && snapshot == "" {
+		if size.Bytes == 0 && req.GetSpec().GetImage() == "" && snapshot == "" {
 			return command.Usagef(cmd, "--size is required unless the volume is a clone of an --image or a --snapshot")
 		}
 		if snapshot != "" {
 			var ok bool
-			if req.SnapshotVolume, req.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
+			if req.Spec.SnapshotVolume, req.Spec.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
 				return command.Usagef(cmd, "--snapshot %q is not VOLUME/NAME", snapshot)
 			}
 		}
-		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetReplicas()))
+		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetSpec().GetReplicas()))
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetName(), c.Volumes.CreateVolume, req)
+		req.Meta.Name, req.Spec.SizeBytes = args[0], size.Bytes
+		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			return err
 		}
 		sess.Warn(res.GetWarnings())
-		return output.PrintOne(sess.Out, *f, res.GetVolume(), Columns(sess))
+		return output.PrintOne(sess.Out, *f, res.GetResource().GetVolume(), Columns(sess))
 	})
 	return cmd
 }
@@ -99,19 +98,23 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Short: "List volumes",
 		Example: `  argon volume ls
   argon volume ls --health degraded,unavailable
-  argon volume ls -o json | jq '.[] | select(.health|endswith("HEALTHY")|not)'`,
+  argon volume ls -o json | jq '.[] | select(.status.advice) | .meta.name'`,
 		Args: command.NoArgs,
 	}
 	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListVolumesRequest{}
+	req := &argonv1.ListResourcesRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only volumes that are attached to or have a replica on this `SERVER`")
-	cliflag.AddEnum(cmd, &req.Healths, "health", "with this `HEALTH` status")
-	cmd.Flags().StringVar(&req.Machine, "machine", "", "list only the disks of this machine")
-	completion.Flag(sess, cmd, "machine", completion.MachineNames)
-	cmd.Flags().BoolVar(&req.All, "all", false, "include the volumes that store checkpoint memory")
+	cliflag.AddServerFilter(sess, cmd, new(string), "list only volumes that are attached to or have a replica on this `SERVER`")
+	cliflag.AddEnum(cmd, new([]argonv1.VolumeHealth), "health", "with this `HEALTH` status")
+	cmd.Flags().String("machine", "", "list only the disks of this machine")
+	completion.Flag(sess, cmd, "machine", completion.Names[*argonv1.Machine])
+	all := cmd.Flags().Bool("all", false, "include the volumes that store checkpoint memory")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Volumes.ListVolumes, req, (*argonv1.ListVolumesResponse).GetVolumes))
+		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.servers", "health": "status.health", "machine": "status.machine"})
+		if !*all {
+			req.Filter["status.checkpoint_id"] = ""
+		}
+		list, err := client.Find[*argonv1.Volume](ctx, c, req)
 		if err != nil {
 			return err
 		}
@@ -120,20 +123,20 @@ func listCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
-	type view = *argonv1.VolumeView
+func Columns(sess *session.Session) []output.Column[*argonv1.Volume] {
+	type view = *argonv1.Volume
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetVolume().GetMeta().GetName()) }},
-		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetVolume().GetSizeBytes())) }},
+		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetStatus().GetSizeBytes())) }},
 		{Name: "health", Value: volumeHealth},
 		{Name: "in-sync", Value: func(v view) output.Cell {
-			if record.External(v.GetVolume()) {
-				return output.Plain("ceph:" + v.GetVolume().GetStoreName())
+			if isExternal(v) {
+				return output.Plain("ceph:" + v.GetStatus().GetStore())
 			}
-			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetVolume())), v.GetVolume().GetDesiredReplicas()))
+			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetStatus())), v.GetSpec().GetReplicas()))
 		}},
 		{Name: "attached", Value: func(v view) output.Cell {
-			switch at := v.GetVolume().GetAttachment(); {
+			switch at := v.GetStatus().GetAttachment(); {
 			case at == nil:
 				return output.Plain("no")
 			case at.GetMachineId() != "":
@@ -144,26 +147,26 @@ func Columns(sess *session.Session) []output.Column[*argonv1.VolumeView] {
 			return output.Plain("maintenance")
 		}},
 		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetVolume().GetMeta().GetCreated()))
+			return output.Plain(output.Age(sess.Now(), v.GetMeta().GetCreated()))
 		}},
 	}
 }
 
-func volumeHealth(v *argonv1.VolumeView) output.Cell {
-	c := output.Cell{Text: record.FormatEnum(v.GetHealth()), Color: output.Yellow}
-	switch v.GetHealth() {
+func volumeHealth(v *argonv1.Volume) output.Cell {
+	c := output.Cell{Text: record.FormatEnum(v.GetStatus().GetHealth()), Color: output.Yellow}
+	switch v.GetStatus().GetHealth() {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:
 		c.Color = output.Green
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE:
 		c.Color = output.Red
 	}
-	if move := v.GetVolume().GetMove(); move != nil {
+	if move := v.GetStatus().GetMove(); move != nil {
 		c.Text += " (moving to " + move.GetStore() + ")"
 	}
-	if r := v.GetVolume().GetRestore(); r != nil {
+	if r := v.GetStatus().GetRestore(); r != nil {
 		c.Text += fmt.Sprintf(" (restoring %d%%)", r.GetDoneBytes()*100/max(1, r.GetBlob().GetDataBytes()))
 	}
-	for _, r := range v.GetStatus().GetResyncs() {
+	for _, r := range v.GetStatus().GetPrimary().GetResyncs() {
 		if r.GetTotalBytes() > 0 {
 			c.Text += fmt.Sprintf(" (resync %d%%)", r.GetDoneBytes()*100/r.GetTotalBytes())
 			break
@@ -182,14 +185,14 @@ the command lists them and asks for confirmation. Without a terminal it requires
 --yes.`,
 		Example:           "  argon volume rm db\n  argon volume rm db --yes    # with its snapshots, without asking",
 		Args:              command.TakesSome("NAME"),
-		ValidArgsFunction: completion.Each(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Volume]),
 	}
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "volume %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "volume", name, func(accepted []string) error {
-				_, err := session.CallWithProgress(ctx, sess, "removing volume "+name, c.Volumes.RemoveVolume,
-					&argonv1.RemoveVolumeRequest{Name: name, AcceptedLosses: accepted})
+				_, err := session.CallWithProgress(ctx, sess, "removing volume "+name, c.Resources.DeleteResource,
+					&argonv1.DeleteResourceRequest{Kind: "volume", Name: name, AcceptedLosses: accepted})
 				return err
 			})
 		})
@@ -208,7 +211,7 @@ command is interrupted.`,
   qemu-img info "$URI"                  # in another shell, with the printed URI
   nbd-client -unix SOCKET -N db /dev/nbd0`,
 		Args:              command.Takes("NAME"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			stream, err := c.Volumes.ConnectVolume(ctx, &argonv1.ConnectVolumeRequest{Name: args[0]})
 			if err != nil {
@@ -244,7 +247,7 @@ acknowledged writes. Use this as a last resort after all in-sync replicas are
 permanently lost. The command reports which data is lost.`,
 		Example:           "  argon volume promote db s2 --accept-loss",
 		Args:              command.Takes("NAME", "SERVER"),
-		ValidArgsFunction: completion.Args(sess, completion.VolumeNames, completion.ServerNames),
+		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume], completion.ServerNames),
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.AcceptLoss, "accept-loss", false, "confirm that acknowledged writes may be lost")

@@ -7,6 +7,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/client"
 )
 
 // Until reads a watch stream until the "check" function reports that the wait is over. It calls
@@ -71,4 +75,13 @@ func watchOnce[Req, Res any](
 			return err
 		}
 	}
+}
+
+// Resource is like Until, for one resource.
+func Resource[R schema.Object](ctx context.Context, c *client.Client, name string, check func(R) (done bool, err error)) error {
+	req := &argonv1.WatchResourcesRequest{Kind: schema.KindFor[R](), Name: name}
+	return Until(ctx, c.Resources.WatchResources, req, func(res *argonv1.WatchResourcesResponse) (bool, error) {
+		r, _ := schema.Unwrap(cmp.Or(res.GetResources()...)).(R)
+		return check(r)
+	})
 }

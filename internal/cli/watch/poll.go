@@ -20,13 +20,13 @@ const PollInterval = 200 * time.Millisecond
 // activity in the meantime.
 func Volume(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, want func(*argonv1.Volume) bool,
-) (v *argonv1.VolumeView, err error) {
+) (v *argonv1.Volume, err error) {
 	p := sess.StartProgress("volume " + name)
 	defer p.Stop()
-	err = Until(ctx, c.Volumes.WatchVolume, &argonv1.WatchVolumeRequest{Name: name}, func(res *argonv1.WatchVolumeResponse) (bool, error) {
-		v = res.GetVolume()
-		p.Set(strings.TrimSuffix("volume "+name+": "+strings.Join(v.GetActivity(), "; "), ": "))
-		return want(v.GetVolume()), nil
+	err = Resource(ctx, c, name, func(now *argonv1.Volume) (bool, error) {
+		v = now
+		p.Set(strings.TrimSuffix("volume "+name+": "+strings.Join(v.GetStatus().GetActivity(), "; "), ": "))
+		return want(v), nil
 	})
 	return v, err
 }
@@ -81,9 +81,9 @@ func pollGone(
 			return ok, err
 		}
 		for _, name := range waitsFor {
-			res, err := c.Volumes.GetVolume(ctx, &argonv1.GetVolumeRequest{Name: name})
-			if err == nil && len(res.GetVolume().GetActivity()) > 0 {
-				p.Set(what + ": volume " + name + ": " + strings.Join(res.GetVolume().GetActivity(), "; "))
+			res, err := client.Get[*argonv1.Volume](ctx, c, name)
+			if err == nil && len(res.GetStatus().GetActivity()) > 0 {
+				p.Set(what + ": volume " + name + ": " + strings.Join(res.GetStatus().GetActivity(), "; "))
 				break
 			}
 		}

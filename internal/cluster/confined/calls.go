@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -83,7 +83,9 @@ func (c call) getRecord(ctx context.Context, req *confinedv1.GetRecordRequest) (
 }
 
 func (c call) getCloudInit(ctx context.Context, req *confinedv1.GetCloudInitRequest) (*confinedv1.GetCloudInitResponse, error) {
-	refers := func(m *argonv1.Machine) bool { return m.GetSpec().GetCloudInit().GetContentId() == req.GetContentId() }
+	refers := func(m *catalogv1.Machine) bool {
+		return m.GetSpec().GetCloudInit().GetContentId() == req.GetContentId()
+	}
 	err := c.decide(ctx, func(st *catalog.State) error {
 		m := st.Machines.Get(req.GetMachineId())
 		saved := st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()).GetMachine()

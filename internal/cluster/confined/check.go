@@ -77,15 +77,15 @@ func (c checker) record(is named) (named, error) {
 	switch is := is.(type) {
 	case *argonv1.Server:
 		return apply(catalog.KindServer, c.st.Servers.Get(id), is, c.server)
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		return apply(catalog.KindMachine, c.st.Machines.Get(id), is, c.machine)
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
-	case *argonv1.Checkpoint:
+	case *catalogv1.Checkpoint:
 		return apply(catalog.KindCheckpoint, c.st.Checkpoints.Get(id), is, c.checkpoint)
 	case *catalogv1.FloatingIP:
 		return apply(catalog.KindFloatingIP, c.st.FloatingIPs.Get(id), is, c.floatingIP)
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		was := c.st.Images.Get(id)
 		if is.GetSource() == "" { // The caller has read the image without its private fields.
 			is = proto.CloneOf(is)

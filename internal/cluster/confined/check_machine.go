@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -31,12 +32,12 @@ const (
 )
 
 // runs reports whether a machine, which may be nil, is assigned to the caller.
-func (c checker) runs(m *argonv1.Machine) bool { return m.GetAssignment().GetServerId() == c.caller }
+func (c checker) runs(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() == c.caller }
 
 // machine validates a confined server's update to a machine record. The assigned server may report
 // the machine's status. The source and target of a live migration may advance that migration. Only
 // the controller assigns machines and starts migrations.
-func (c checker) machine(was, is, next *argonv1.Machine) error {
+func (c checker) machine(was, is, next *catalogv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
 		return denied("remove a part of the record (the machine's spec, run state, assignment or status)")
 	}
@@ -71,7 +72,7 @@ func (c checker) machine(was, is, next *argonv1.Machine) error {
 
 // migration validates an update that advances or ends a live migration. The controller must have
 // ordered that migration.
-func (c checker) migration(was, is, next *argonv1.Machine) error {
+func (c checker) migration(was, is, next *catalogv1.Machine) error {
 	order, requested := was.GetAssignment().GetMigration(), is.GetAssignment()
 	report := requested.GetLastMigration()
 	if last := next.GetAssignment().GetLastMigration(); c.runs(was) && last != nil && last.GetResumed() == nil {
@@ -103,7 +104,7 @@ func (c checker) migration(was, is, next *argonv1.Machine) error {
 // describes reports whether a migration report matches the assignment's current migration. The
 // compared fields must be accurate because drains and the CLI act on them. For example, if a report
 // says that a migration was cancelled, the machine stays on its drained server.
-func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
+func describes(report *argonv1.MigrationReport, a *catalogv1.Assignment) bool {
 	order := a.GetMigration()
 	return report.GetId() == order.GetId() && report.GetFromServerId() == a.GetServerId() &&
 		report.GetToServerId() == order.GetToServerId() && report.GetCancelled() == order.GetCancel()
@@ -112,7 +113,7 @@ func describes(report *argonv1.MigrationReport, a *argonv1.Assignment) bool {
 // run validates a change to a machine's desired state. A server may change that state only to
 // record what the guest has done: powered off, suspended, resumed, or used its one-time boot
 // device.
-func (c checker) run(was, is, next *argonv1.Machine) {
+func (c checker) run(was, is, next *catalogv1.Machine) {
 	old, requested := was.GetRun(), is.GetRun()
 	switch from, to := old.GetDesired(), requested.GetDesired(); {
 	case from == desiredRunning && to == desiredStopped,
@@ -139,7 +140,7 @@ func (c checker) run(was, is, next *argonv1.Machine) {
 // hardware validates a change to a machine's recorded devices. The server may report the guest's
 // devices, and may finish detaching a disk at an operator's request. It may not add a volume or a
 // NIC that the machine does not have.
-func (c checker) hardware(was, is, next *argonv1.Machine) error {
+func (c checker) hardware(was, is, next *catalogv1.Machine) error {
 	released := func(id string) bool {
 		return slices.Contains(was.GetRun().GetDetaching(), id) && !slices.Contains(is.GetRun().GetDetaching(), id)
 	}
@@ -212,7 +213,7 @@ func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 
 // disksOf returns the IDs of the volumes that are in a machine's spec or still attached to its
 // running guest.
-func disksOf(m *argonv1.Machine) []string {
+func disksOf(m *catalogv1.Machine) []string {
 	ids := slices.Clone(m.GetSpec().GetVolumeIds())
 	for _, d := range m.GetAssignment().GetActiveHardware().GetDisks() {
 		ids = append(ids, d.GetId())
@@ -222,7 +223,7 @@ func disksOf(m *argonv1.Machine) []string {
 
 // checkpoint validates an update to a checkpoint record. It allows a machine's server to record
 // that it has taken a requested checkpoint.
-func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
+func (c checker) checkpoint(was, is, next *catalogv1.Checkpoint) error {
 	m := c.st.Machines.Get(was.GetMachineId())
 	switch {
 	case was.GetState() == checkpointRequested && c.runs(m):
@@ -257,7 +258,7 @@ func (c checker) checkpoint(was, is, next *argonv1.Checkpoint) error {
 // sameConfiguration reports whether the machine record that is saved in a checkpoint equals the
 // current record, ignoring the status. The two must match because restores and clones are made from
 // the saved record.
-func sameConfiguration(saved, current *argonv1.Machine) bool {
+func sameConfiguration(saved, current *catalogv1.Machine) bool {
 	if saved.GetMeta() == nil {
 		return false
 	}
@@ -267,9 +268,9 @@ func sameConfiguration(saved, current *argonv1.Machine) bool {
 }
 
 // updatedVolume returns a volume's record as it will be after the update, or nil if there is none.
-func (c checker) updatedVolume(id string) *argonv1.Volume {
+func (c checker) updatedVolume(id string) *catalogv1.Volume {
 	for _, r := range c.update {
-		if v, ok := r.(*argonv1.Volume); ok && v.GetMeta().GetId() == id {
+		if v, ok := r.(*catalogv1.Volume); ok && v.GetMeta().GetId() == id {
 			return v
 		}
 	}

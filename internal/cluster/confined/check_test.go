@@ -18,10 +18,10 @@ import (
 
 type (
 	server     = argonv1.Server
-	machine    = argonv1.Machine
-	volume     = argonv1.Volume
-	image      = argonv1.Image
-	checkpoint = argonv1.Checkpoint
+	machine    = catalogv1.Machine
+	volume     = catalogv1.Volume
+	image      = catalogv1.Image
+	checkpoint = catalogv1.Checkpoint
 	floatingIP = catalogv1.FloatingIP
 )
 
@@ -38,10 +38,10 @@ func fixture() *catalog.State {
 	on := func(id uint32, serverID string, state argonv1.ReplicaState) *argonv1.Replica {
 		return &argonv1.Replica{Id: id, ServerId: serverID, State: state}
 	}
-	addMachine := func(id string, a *argonv1.Assignment, volumeIDs ...string) {
+	addMachine := func(id string, a *catalogv1.Assignment, volumeIDs ...string) {
 		st.Machines.Put(id, &machine{
 			Meta: meta(id), Spec: &argonv1.MachineSpec{VolumeIds: volumeIDs}, Assignment: a,
-			Run: &argonv1.MachineRun{Desired: desiredRunning}, Status: &argonv1.MachineStatus{},
+			Run: &catalogv1.MachineRun{Desired: desiredRunning}, Status: &catalogv1.MachineStatus{},
 		})
 	}
 	for i, id := range []string{"me", "other"} {
@@ -51,7 +51,7 @@ func fixture() *catalog.State {
 		})
 		record.SetRole(st.Servers.Get(id), record.RoleVote, id != "me")
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
-		addMachine("m-"+id, &argonv1.Assignment{ServerId: id, Epoch: 1}, "v-"+id)
+		addMachine("m-"+id, &catalogv1.Assignment{ServerId: id, Epoch: 1}, "v-"+id)
 		st.Volumes.Put("v-"+id, &volume{
 			Meta: meta("v-" + id), Epoch: 1, SizeBytes: 10, Attachment: &argonv1.Attachment{ServerId: id, MachineId: "m-" + id},
 			Replicas: []*argonv1.Replica{on(1, "me", inSync), on(2, "other", inSync)}, Base: &argonv1.Base{ImageId: "base"},
@@ -60,13 +60,13 @@ func fixture() *catalog.State {
 		st.Checkpoints.Put("c-"+id, &checkpoint{Meta: meta("c-" + id), MachineId: "m-" + id, State: checkpointRequested})
 	}
 	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
-	addMachine("stopped", &argonv1.Assignment{LastServerId: "me"})
-	addMachine("sized", &argonv1.Assignment{ServerId: "me"})
+	addMachine("stopped", &catalogv1.Assignment{LastServerId: "me"})
+	addMachine("sized", &catalogv1.Assignment{ServerId: "me"})
 	st.Machines.Get("sized").Spec = &argonv1.MachineSpec{Cpus: 1, MaxCpus: 4, MemoryBytes: 100 << 20, MaxMemoryBytes: 400 << 20}
 	st.Machines.Get("sized").Spec.Networks = []*argonv1.NetworkInterface{{Mac: "52:54:00:00:00:01"}}
-	addMachine("shrunk", &argonv1.Assignment{ServerId: "me", ActiveHardware: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
-	addMachine("arriving", &argonv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
-	addMachine("leaving", &argonv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
+	addMachine("shrunk", &catalogv1.Assignment{ServerId: "me", ActiveHardware: &argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20}})
+	addMachine("arriving", &catalogv1.Assignment{ServerId: "other", Migration: &argonv1.Migration{Id: "x", ToServerId: "me", Epoch: 2, Phase: copying}})
+	addMachine("leaving", &catalogv1.Assignment{ServerId: "me", Migration: &argonv1.Migration{Id: "x", ToServerId: "other", Epoch: 2, Phase: copying}})
 	st.Volumes.Put("foreign", &volume{Meta: meta("foreign"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync)}})
 	st.Volumes.Put("idle", &volume{Meta: meta("idle"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "me", inSync)}})
 	st.Volumes.Put("behind", &volume{Meta: meta("behind"), Epoch: 1, Replicas: []*argonv1.Replica{on(1, "other", inSync), on(2, "me", creating)}})
@@ -99,7 +99,7 @@ func TestCheckUpdate(t *testing.T) {
 			v.Epoch, v.Generation, v.Attachment = v.Epoch+1, v.Generation+1, &argonv1.Attachment{ServerId: "me", MachineId: machineID}
 		}
 	}
-	report := func(m *machine) { m.Status = &argonv1.MachineStatus{ServerId: "me", Epoch: 1, Starts: 1} }
+	report := func(m *machine) { m.Status = &catalogv1.MachineStatus{ServerId: "me", Epoch: 1, Starts: 1} }
 	guest := func(h *argonv1.Hardware) func(*machine) { return func(m *machine) { m.Assignment.ActiveHardware = h } }
 	handOver := func(m *machine) {
 		a := m.Assignment

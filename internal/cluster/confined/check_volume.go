@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -22,7 +23,7 @@ const (
 // volume validates a confined server's update to a volume record. The server may update its own
 // replicas, attach the volumes that it was given, and act as their primary. It may not add or move
 // replicas, or change a volume's base or settings.
-func (c checker) volume(was, is, next *argonv1.Volume) error {
+func (c checker) volume(was, is, next *catalogv1.Volume) error {
 	c.ownReplicas(was, is, next)
 	switch a := was.GetAttachment(); {
 	case is.GetEpoch() != was.GetEpoch():
@@ -51,7 +52,7 @@ func (c checker) volume(was, is, next *argonv1.Volume) error {
 }
 
 // machineUsing returns the caller's machine that has the volume as a disk, or nil.
-func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
+func (c checker) machineUsing(v *catalogv1.Volume) *catalogv1.Machine {
 	for m := range c.st.MachinesOf(v.GetMeta().GetId()) {
 		if c.runs(m) {
 			return m
@@ -67,7 +68,7 @@ func (c checker) machineUsing(v *argonv1.Volume) *argonv1.Machine {
 // The server may also attach the volume for a resync, snapshot or scrub. In that case the server
 // must be the volume's primary or have an in-sync replica, and the volume must not be in use by a
 // machine on another server.
-func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
+func (c checker) mayAttachWithoutMachine(v *catalogv1.Volume) bool {
 	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
 		return true
 	}
@@ -82,7 +83,7 @@ func (c checker) mayAttachWithoutMachine(v *argonv1.Volume) bool {
 
 // attach validates an update that makes the calling server the volume's primary and increments the
 // volume's epoch.
-func (c checker) attach(was, is, next *argonv1.Volume) error {
+func (c checker) attach(was, is, next *catalogv1.Volume) error {
 	old, machineID := was.GetAttachment(), is.GetAttachment().GetMachineId()
 	m := c.st.Machines.Get(machineID)
 	forMachine := c.runs(m) && slices.Contains(m.GetSpec().GetVolumeIds(), was.GetMeta().GetId())
@@ -105,7 +106,7 @@ func (c checker) attach(was, is, next *argonv1.Volume) error {
 
 // primary allows the changes that a volume's primary makes to the volume's record (see
 // mirror.Apply).
-func primary(was, is, next *argonv1.Volume) {
+func primary(was, is, next *catalogv1.Volume) {
 	if is.GetAttachment() == nil {
 		next.Attachment, next.Clean = nil, is.GetClean()
 	} else {
@@ -148,7 +149,7 @@ func primary(was, is, next *argonv1.Volume) {
 
 // restoreProgress lets the primary report on a restore, or finish it. The primary must not choose the
 // blob, because the record entitles it to read that blob.
-func restoreProgress(is, next *argonv1.Volume) {
+func restoreProgress(is, next *catalogv1.Volume) {
 	r, to := next.GetRestore(), is.GetRestore()
 	if r == nil || len(to.GetFilled()) > restore.MaxFilledBytes || len(to.GetProblem()) > restore.MaxProblemBytes ||
 		len(is.GetLostRanges()) > restore.MaxLostRanges {
@@ -166,7 +167,7 @@ func restoreProgress(is, next *argonv1.Volume) {
 
 // addSnapshot validates an update that adds a snapshot to a volume. The primary may request one
 // snapshot for each checkpoint that it is taking.
-func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
+func (c checker) addSnapshot(was, is, next *catalogv1.Volume) {
 	if len(is.GetSnapshots()) != len(was.GetSnapshots())+1 {
 		return
 	}
@@ -184,7 +185,7 @@ func (c checker) addSnapshot(was, is, next *argonv1.Volume) {
 // ownReplicas validates a server's updates to the replicas that the controller has placed on that
 // server. The server may create these replicas, mark them out of sync and delete them. Once a
 // volume has been attached, only its primary may add a replica to the in-sync set.
-func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
+func (c checker) ownReplicas(was, is, next *catalogv1.Volume) {
 	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
 		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil
 	})
@@ -205,7 +206,7 @@ func (c checker) ownReplicas(was, is, next *argonv1.Volume) {
 }
 
 // replica returns a volume's replica by ID, or nil.
-func replica(v *argonv1.Volume, id uint32) *argonv1.Replica {
+func replica(v *catalogv1.Volume, id uint32) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == id {
 			return r
@@ -216,7 +217,7 @@ func replica(v *argonv1.Volume, id uint32) *argonv1.Replica {
 
 // image validates a server's update to an image record. The server may report on its own copy of
 // the image. It may also add a copy if one of its replicas needs the image.
-func (c checker) image(was, is, next *argonv1.Image) error {
+func (c checker) image(was, is, next *catalogv1.Image) error {
 	own := func(i *argonv1.ImageCopy) bool { return i.GetServerId() == c.caller }
 	requested := slices.IndexFunc(is.GetCopies(), own)
 	if requested < 0 {

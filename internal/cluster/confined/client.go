@@ -113,7 +113,7 @@ func (c *Client) PutUsage(ctx context.Context, u *argonv1.Usage) error {
 }
 
 // PutVolumeStatus implements catalog.Remote.
-func (c *Client) PutVolumeStatus(ctx context.Context, statuses []*argonv1.VolumeStatus) error {
+func (c *Client) PutVolumeStatus(ctx context.Context, statuses []*argonv1.PrimaryStatus) error {
 	return c.write(ctx, "ReportVolumeStatus", &confinedv1.ReportVolumeStatusRequest{Statuses: statuses},
 		&confinedv1.ReportVolumeStatusResponse{})
 }

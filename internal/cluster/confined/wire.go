@@ -29,13 +29,13 @@ func wrap(r catalog.Record) *confinedv1.Record {
 	switch r := r.(type) {
 	case *argonv1.Server:
 		w.Record = &confinedv1.Record_Server{Server: r}
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		w.Record = &confinedv1.Record_Machine{Machine: r}
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		w.Record = &confinedv1.Record_Volume{Volume: r}
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		w.Record = &confinedv1.Record_Image{Image: r}
-	case *argonv1.Checkpoint:
+	case *catalogv1.Checkpoint:
 		w.Record = &confinedv1.Record_Checkpoint{Checkpoint: r}
 	case *catalogv1.FloatingIP:
 		w.Record = &confinedv1.Record_FloatingIp{FloatingIp: r}

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -30,11 +31,11 @@ type testCluster struct {
 
 func newTestCluster(t *testing.T) *testCluster {
 	c, st := &testCluster{t: t, dir: t.TempDir(), stop: map[string]func(){}}, catalog.NewState()
-	st.Apps.Put("shop", &argonv1.App{})
+	st.Apps.Put("shop", &catalogv1.App{})
 	for _, id := range []string{"a", "b", "c"} {
 		st.Servers.Put(id, &argonv1.Server{Meta: &argonv1.Meta{Id: id}, VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
 		st.Leases.Put(id, &argonv1.Lease{})
-		st.Machines.Put("shop-"+id, &argonv1.Machine{Meta: &argonv1.Meta{Id: "shop-" + id}, InstanceOf: &argonv1.InstanceOf{AppId: "shop"}})
+		st.Machines.Put("shop-"+id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: "shop-" + id}, InstanceOf: &argonv1.InstanceOf{AppId: "shop"}})
 	}
 	c.state.Store(st)
 	for id := range st.Servers.All() {

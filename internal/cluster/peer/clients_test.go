@@ -34,11 +34,11 @@ func TestPeersLimitResponses(t *testing.T) {
 	images, _ := Service(p, "s", argonv1connect.NewImageServiceClient)
 	ctx := t.Context()
 	for name, err := range map[string]error{
-		"machines": errorOf(machines.ListMachines(ctx, &argonv1.ListMachinesRequest{})),
-		"apps":     errorOf(apps.ListApps(ctx, &argonv1.ListAppsRequest{})),
-		"volumes":  errorOf(volumes.ListVolumes(ctx, &argonv1.ListVolumesRequest{})),
+		"machines": errorOf(machines.StartMachine(ctx, &argonv1.StartMachineRequest{})),
+		"apps":     errorOf(apps.StartApp(ctx, &argonv1.StartAppRequest{})),
+		"volumes":  errorOf(volumes.ScrubVolume(ctx, &argonv1.ScrubVolumeRequest{})),
 		"servers":  errorOf(servers.ListServers(ctx, &argonv1.ListServersRequest{})),
-		"images":   errorOf(images.ListImages(ctx, &argonv1.ListImagesRequest{})),
+		"images":   errorOf(images.PruneImages(ctx, &argonv1.PruneImagesRequest{})),
 	} {
 		if connect.CodeOf(err) != connect.CodeResourceExhausted {
 			t.Errorf("%s: got %v, want the response refused for its size", name, err)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -376,7 +377,7 @@ func (r *Recovery) Losses() []string {
 		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
 			"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
-	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *argonv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
+	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *catalogv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
 		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+
 			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -42,7 +43,7 @@ func restoredGeneration(saved uint64, now time.Time) uint64 {
 // others. It copies the data written since the equal-before generation in the backup. With the flag
 // set, the attachment would raise the equal-before generation above all stamps, and differences
 // between the replicas would never be repaired.
-func markUnclean(v *argonv1.Volume) {
+func markUnclean(v *catalogv1.Volume) {
 	if len(v.GetReplicas()) < 2 || !record.AnyInSync(v) {
 		return
 	}
@@ -54,7 +55,7 @@ func markUnclean(v *argonv1.Volume) {
 
 // distrustStoreState accounts for what may have happened in Ceph since the backup: other clients may
 // have opened the volume's image, and the target of a move may no longer be blank.
-func distrustStoreState(v *argonv1.Volume) {
+func distrustStoreState(v *catalogv1.Volume) {
 	if i := record.RBDImage(v); i != nil {
 		i.Client = rbd.UnknownClient
 	}
@@ -65,7 +66,7 @@ func distrustStoreState(v *argonv1.Volume) {
 
 // abortRestore ends a volume's restore from a backup. The restore may have finished after the catalog
 // was saved, and a workload may have written to the volume, which must be neither filled nor removed.
-func abortRestore(v *argonv1.Volume) {
+func abortRestore(v *catalogv1.Volume) {
 	if v.BackupJobId = ""; v.GetRestore() != nil {
 		restore.Abort(v)
 	}
@@ -77,7 +78,7 @@ func (r *Recovery) keepRestoredShares(ctx context.Context, store *catalog.Store)
 		if saved.GetSubvolume().GetBackupJobId() == "" {
 			continue
 		}
-		_, err := store.Apps.Update(ctx, id, func(app *argonv1.App) error {
+		_, err := store.Apps.Update(ctx, id, func(app *catalogv1.App) error {
 			app.Subvolume.BackupJobId = ""
 			return nil
 		})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -11,7 +12,7 @@ import (
 
 // unfencedWorkloads returns the workloads on other servers that would not fail over unless an
 // operator confirms that those servers are powered off.
-func (r *Recovery) unfencedWorkloads(ownID string) (list []*argonv1.Machine) {
+func (r *Recovery) unfencedWorkloads(ownID string) (list []*catalogv1.Machine) {
 	for _, m := range byName(&r.State.Machines) {
 		at := m.GetAssignment().GetServerId()
 		if at != "" && at != ownID && (record.Stays(m) || record.Unfenced(r.State.Servers.Get(at), m)) {
@@ -25,7 +26,7 @@ func (r *Recovery) unfencedWorkloads(ownID string) (list []*argonv1.Machine) {
 // servers to be stopped, so it counts as the operator's confirmation.
 func (r *Recovery) releaseUnfenced(ctx context.Context, store *catalog.Store, ownID string) error {
 	for _, saved := range r.unfencedWorkloads(ownID) {
-		_, err := store.Machines.Update(ctx, saved.GetMeta().GetId(), func(m *argonv1.Machine) error {
+		_, err := store.Machines.Update(ctx, saved.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 			record.Release(m, "the cluster was recovered", r.opts.Now())
 			return nil
 		})

@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/time/rate"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/retention"
@@ -167,7 +168,7 @@ func (u uploader) previous(item *argonv1.BackupItem) *argonv1.BackupItem {
 	return nil
 }
 
-func (u uploader) upload(ctx context.Context, c *capture, images []*argonv1.Image) (items []*argonv1.BackupItem, err error) {
+func (u uploader) upload(ctx context.Context, c *capture, images []*catalogv1.Image) (items []*argonv1.BackupItem, err error) {
 	if c.files != "" {
 		return u.uploadFiles(ctx, c)
 	}
@@ -200,7 +201,7 @@ func (u uploader) upload(ctx context.Context, c *capture, images []*argonv1.Imag
 }
 
 // uploadImage stores an image. Images are immutable, so one is read only if base is nil or damaged.
-func (u uploader) uploadImage(ctx context.Context, i *argonv1.Image, base *argonv1.BackupBlob) (*argonv1.BackupBlob, error) {
+func (u uploader) uploadImage(ctx context.Context, i *catalogv1.Image, base *argonv1.BackupBlob) (*argonv1.BackupBlob, error) {
 	size, mustRead := int64(i.GetSizeBytes()), errors.New("a chunk cannot be reused")
 	blob, err := u.writer.WriteBlob(ctx, repo.Source{
 		Size: size, Base: base, Changed: repo.NewBitmap(size), Read: func(context.Context, []byte, int64) error { return mustRead },

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -39,7 +40,7 @@ type consistency struct {
 // snapshot is a snapshot with its volume.
 type snapshot struct {
 	*argonv1.Snapshot
-	volume *argonv1.Volume
+	volume *catalogv1.Volume
 }
 
 func (s snapshot) item() *argonv1.BackupItem {
@@ -58,7 +59,7 @@ func (s snapshot) item() *argonv1.BackupItem {
 type capture struct {
 	backupplan.Workload
 	state      *catalog.State
-	checkpoint *argonv1.Checkpoint // nil without memory
+	checkpoint *catalogv1.Checkpoint // nil without memory
 	snapshots  []snapshot
 	// files is the name of the subvolume snapshot of a share in CephFS.
 	files       string
@@ -222,7 +223,7 @@ func (j *job) snapshotWithMemory(ctx context.Context, w backupplan.Workload) (co
 // systems frozen if possible.
 func (j *job) snapshotVolumes(ctx context.Context, w backupplan.Workload) (consistency, error) {
 	st := j.View.State()
-	result, groups := consistency{quiesced, "no volume was in use"}, map[*argonv1.Machine][]string{}
+	result, groups := consistency{quiesced, "no volume was in use"}, map[*catalogv1.Machine][]string{}
 	for _, v := range w.Data() {
 		user := volumes.MachineUsing(st, v)
 		if groups[user] = append(groups[user], v.GetMeta().GetId()); resource.IsConnected(st, v) {
@@ -256,7 +257,7 @@ func (j *job) snapshotGroup(ctx context.Context, volumeIDs []string) error {
 	}
 	var ids map[string]uint32
 	err := j.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		var members []*argonv1.Volume
+		var members []*catalogv1.Volume
 		for _, id := range volumeIDs {
 			if members = append(members, st.Volumes.Get(id)); !st.Volumes.Has(id) {
 				return resource.Errorf(resource.ReasonConflict, "a volume was removed before its snapshot was taken")

@@ -67,7 +67,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 		specs = append(specs, r.GetSpec().GetTemplate())
 	}
 	for _, spec := range specs {
-		for _, id := range st.ImagesToRun(&argonv1.Machine{Meta: c.Meta, Spec: spec}) {
+		for _, id := range st.ImagesToRun(&catalogv1.Machine{Meta: c.Meta, Spec: spec}) {
 			if i := st.Images.Get(id); i != nil && !slices.Contains(d.GetImages(), i) {
 				d.Images = append(d.Images, i)
 			}
@@ -82,7 +82,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 
 // rollbackTarget returns the last working revision of an app whose update is incomplete. The current revision may
 // never work, so a backup of it alone could not bring the app back.
-func rollbackTarget(app *argonv1.App) []*argonv1.AppRevision {
+func rollbackTarget(app *catalogv1.App) []*argonv1.AppRevision {
 	if i := appplan.RollbackTarget(app); i >= 0 && app.GetUnverified() && !app.GetHistory()[i].GetUnverified() {
 		return app.GetHistory()[i : i+1]
 	}

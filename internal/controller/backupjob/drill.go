@@ -104,7 +104,7 @@ func (r *restorer) awaitStart(ctx context.Context, deadline time.Time) error {
 
 // startProblem describes why a workload that should run is not up, or returns "".
 func startProblem(st *catalog.State, w backupplan.Workload, needsAgent bool) string {
-	describe := func(m *argonv1.Machine) string {
+	describe := func(m *catalogv1.Machine) string {
 		return cmp.Or(m.GetStatus().GetReason(), m.GetStatus().GetLastFailure(), record.FormatEnum(m.GetStatus().GetState()))
 	}
 	switch m := w.Machine; {
@@ -114,8 +114,8 @@ func startProblem(st *catalog.State, w backupplan.Workload, needsAgent bool) str
 	case m != nil && needsAgent && m.GetStatus().GetGuest() == nil:
 		return "the guest agent does not respond"
 	case w.App != nil && w.App.GetSpec().GetJob() == nil:
-		view := apps.AppView(st, w.App)
-		if view.GetHealthy() >= view.GetDesired() {
+		view := apps.View(st, w.App)
+		if view.GetStatus().GetHealthy() >= view.GetStatus().GetDesiredInstances() {
 			return ""
 		}
 		problem := cmp.Or(w.App.GetProblem(), w.App.GetWaitingFor())
@@ -124,7 +124,7 @@ func startProblem(st *catalog.State, w backupplan.Workload, needsAgent bool) str
 				problem = cmp.Or(problem, describe(m))
 			}
 		}
-		return fmt.Sprintf("%d of %d instances are healthy: %s", view.GetHealthy(), view.GetDesired(), problem)
+		return fmt.Sprintf("%d of %d instances are healthy: %s", view.GetStatus().GetHealthy(), view.GetStatus().GetDesiredInstances(), problem)
 	}
 	return ""
 }
@@ -158,7 +158,7 @@ func (j *job) removeDrill(ctx context.Context) error {
 func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error) {
 	ctx, cancel := context.WithTimeout(ctx, transientLimit)
 	defer cancel()
-	note := func(_ proto.Message, err error) {
+	note := func(err error) {
 		if reasonOf(err) != resource.ReasonNotFound {
 			first = cmp.Or(first, err)
 		}
@@ -166,41 +166,37 @@ func (j *job) removeProject(ctx context.Context, st *catalog.State) (first error
 	env := j.Env
 	for m := range st.Machines.InProject() {
 		if m.GetInstanceOf() == nil {
-			note(machines.Service{Env: env}.RemoveMachine(ctx, &argonv1.RemoveMachineRequest{
-				Name: m.GetMeta().GetName(), Force: true, AcceptLoss: true,
-			}))
+			note(standard.Delete(ctx, env, machines.Kind(), m.GetMeta().GetName()))
 		}
 	}
 	for app := range st.Apps.InProject() {
 		if !record.IsShare(app) {
-			note(apps.Service{Env: env}.RemoveApp(ctx, &argonv1.RemoveAppRequest{
-				Name: app.GetMeta().GetName(), Force: true, AcceptLoss: true,
-			}))
+			note(standard.Delete(ctx, env, apps.Kind(), app.GetMeta().GetName()))
 		}
 	}
 	for app := range st.Apps.InProject() {
-		note(shares.Service{Env: env}.RemoveShare(ctx, &argonv1.RemoveShareRequest{Name: app.GetMeta().GetName(), AcceptLoss: true}))
+		note(standard.Delete(ctx, env, shares.Kind(), app.GetMeta().GetName()))
 	}
 	for v := range st.Volumes.InProject() {
-		note(nil, env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error { // This also removes staged volumes.
+		note(env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error { // This also removes staged volumes.
 			if v := st.Volumes.Get(v.GetMeta().GetId()); v != nil && !v.GetRemoving() {
-				return volumes.PlanRemove(env, st, txn, v)
+				return volumes.PlanRemove(st, txn, v)
 			}
 			return nil
 		}))
 	}
 	for i := range st.Images.InProject() {
-		note(images.Service{Env: env}.RemoveImage(ctx, &argonv1.RemoveImageRequest{Name: i.GetMeta().GetName()}))
+		note(standard.Delete(ctx, env, images.Kind(), i.GetMeta().GetName()))
 	}
 	for s := range st.Secrets.InProject() {
-		note(nil, standard.Delete(ctx, env, secrets.Kind(), s.GetMeta().GetName()))
+		note(standard.Delete(ctx, env, secrets.Kind(), s.GetMeta().GetName()))
 	}
 	for n := range st.Networks.InProject() {
-		note(nil, standard.Delete(ctx, env, networks.Kind(), n.GetMeta().GetName()))
+		note(standard.Delete(ctx, env, networks.Kind(), n.GetMeta().GetName()))
 	}
 	if first == nil {
-		note(nil, j.poll(ctx, func(st *catalog.State) (bool, error) { return len(slices.Collect(st.Volumes.InProject())) == 0, nil }))
+		note(j.poll(ctx, func(st *catalog.State) (bool, error) { return len(slices.Collect(st.Volumes.InProject())) == 0, nil }))
 	}
-	note(nil, standard.Delete(ctx, env, access.ProjectKind(), st.Project()))
+	note(standard.Delete(ctx, env, access.ProjectKind(), st.Project()))
 	return first
 }

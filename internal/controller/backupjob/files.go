@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -79,7 +80,7 @@ func (r *restorer) files() *argonv1.BackupBlob {
 }
 
 // subvolume gives a share the subvolume into which its files are restored, if it had one.
-func (p *plan) subvolume(st *catalog.State, app *argonv1.App) (err error) {
+func (p *plan) subvolume(st *catalog.State, app *catalogv1.App) (err error) {
 	name, saved := p.to.GetName(), p.definition.GetApp().GetSubvolume()
 	storeName := cmp.Or(p.options.GetStore(), saved.GetStore())
 	switch store := catalog.Named(&st.Stores, storeName); {
@@ -100,15 +101,15 @@ func (p *plan) subvolume(st *catalog.State, app *argonv1.App) (err error) {
 		p.notef("the replica count does not apply to files in CephFS")
 	}
 	app.Spec.Volumes[0].Name = sharerecord.RecoveryVolumeName(name)
-	req := &argonv1.CreateShareRequest{Name: name, Spec: &argonv1.ShareSpec{SizeBytes: saved.GetSizeBytes()}}
-	if app.Subvolume, err = shares.PlanSubvolume(st, p.txn, req, storeName); err == nil {
+	spec := &argonv1.ShareSpec{SizeBytes: saved.GetSizeBytes(), Store: storeName}
+	if app.Subvolume, err = shares.PlanSubvolume(st, p.txn, name, spec); err == nil {
 		app.Subvolume.BackupJobId = p.id
 	}
 	return err
 }
 
 // stagedShare returns a copy of the share that this job is filling.
-func (r *restorer) stagedShare(st *catalog.State) (*argonv1.App, error) {
+func (r *restorer) stagedShare(st *catalog.State) (*catalogv1.App, error) {
 	app := sharerecord.Named(st, r.to.GetName())
 	if app.GetSubvolume().GetBackupJobId() != r.id || app.GetDesired() == desiredRemoved {
 		return nil, fmt.Errorf("share %s was removed during the restore", r.to.GetName())

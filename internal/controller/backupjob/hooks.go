@@ -8,6 +8,7 @@ import (
 	"maps"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -54,7 +55,7 @@ func (j *job) runAfterHook() {
 }
 
 // runningInstances returns the start count of each running instance, by instance number.
-func runningInstances(st *catalog.State, app *argonv1.App) map[uint32]uint32 {
+func runningInstances(st *catalog.State, app *catalogv1.App) map[uint32]uint32 {
 	starts := map[uint32]uint32{}
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		if record.Running(m) {
@@ -65,7 +66,7 @@ func runningInstances(st *catalog.State, app *argonv1.App) map[uint32]uint32 {
 }
 
 // runHook runs a command in all the instances, even if it fails in some.
-func (j *job) runHook(ctx context.Context, app *argonv1.App, instances map[uint32]uint32, command []string) error {
+func (j *job) runHook(ctx context.Context, app *catalogv1.App, instances map[uint32]uint32, command []string) error {
 	if len(command) == 0 {
 		return nil
 	}

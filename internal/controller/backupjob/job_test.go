@@ -87,8 +87,8 @@ func TestRuleNeedsItsNetworkAndAFreeName(t *testing.T) {
 }
 
 func TestHookDoesNotRunInANamesake(t *testing.T) {
-	j := jobWith(t, &argonv1.App{Meta: &argonv1.Meta{Name: "db"}})
-	removed := &argonv1.App{Meta: &argonv1.Meta{Id: "old", Name: "db"}}
+	j := jobWith(t, &catalogv1.App{Meta: &argonv1.Meta{Name: "db"}})
+	removed := &catalogv1.App{Meta: &argonv1.Meta{Id: "old", Name: "db"}}
 	err := j.runHook(t.Context(), removed, map[uint32]uint32{1: 1}, []string{"sync"})
 	if reasonOf(err) != resource.ReasonConflict {
 		t.Errorf("got %v, want a conflict", err)
@@ -97,7 +97,7 @@ func TestHookDoesNotRunInANamesake(t *testing.T) {
 
 func TestBackupReleasesSlotsWhileItWaitsForItsSubject(t *testing.T) {
 	failedHook := resource.Errorf(resource.ReasonUnsuitable, "the hook failed")
-	importing := volumes.CheckImportComplete(&argonv1.Volume{TemporaryFor: &argonv1.DaemonRun{}})
+	importing := volumes.CheckImportComplete(&catalogv1.Volume{TemporaryFor: &argonv1.DaemonRun{}})
 	ofTarget := backups.TargetError(nil, nil, io.EOF)
 	const quickRetries = int(transientLimit/retryPause) + 2
 	for name, tc := range map[string]struct {

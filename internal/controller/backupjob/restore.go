@@ -193,7 +193,7 @@ func (r *restorer) load(ctx context.Context) (err error) {
 		return err
 	}
 	if r.options.GetDiscardMemory() || r.isDrill() {
-		d.Checkpoint, d.Volumes = nil, slices.DeleteFunc(d.Volumes, func(v *argonv1.Volume) bool { return v.GetCheckpointId() != "" })
+		d.Checkpoint, d.Volumes = nil, slices.DeleteFunc(d.Volumes, func(v *catalogv1.Volume) bool { return v.GetCheckpointId() != "" })
 	}
 	r.meter.add(0, r.dataBytes())
 	return nil
@@ -220,7 +220,7 @@ func checkDefinition(kind string, d *catalogv1.BackupDefinition) error {
 }
 
 // blobOf returns the content of a volume in the definition, or nil if the volume was excluded.
-func (r *restorer) blobOf(v *argonv1.Volume) *argonv1.BackupBlob {
+func (r *restorer) blobOf(v *catalogv1.Volume) *argonv1.BackupBlob {
 	return r.blob(v.GetMeta().GetName(), record.ItemVolume, record.ItemMemory)
 }
 

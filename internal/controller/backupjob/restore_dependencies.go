@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
@@ -27,7 +28,7 @@ import (
 // object that something else may use.
 
 // kindAppImage is the kind of a reference to a container image. See reference.All.
-const kindAppImage = "app image"
+const kindAppImage = reference.AppImage
 
 func (r *restorer) createDependencies(ctx context.Context) error {
 	r.shared <- struct{}{}
@@ -127,7 +128,7 @@ func (r *restorer) newNetwork(ctx context.Context, saved *catalogv1.Network) err
 }
 
 // createImage imports an image from the backup, unless the project has the same one.
-func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *argonv1.Image) error {
+func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *catalogv1.Image) error {
 	use := func(id, name string) {
 		r.names[resource.Object{Kind: kindAppImage, Name: saved.GetMeta().GetId()}] = id
 		r.names[resource.Object{Kind: catalog.KindImage, Name: saved.GetMeta().GetName()}] = name

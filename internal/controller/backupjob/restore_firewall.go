@@ -115,7 +115,7 @@ func setSides(s *argonv1.FirewallRuleSpec, targets, others []*argonv1.FirewallPe
 }
 
 // instances returns at least one instance of a restored app, with the fields that firewall rules match.
-func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.Machine, _ firewall.Successors) {
+func (p *plan) instances(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Machine, _ firewall.Successors) {
 	savedIDs, successors := map[string]string{}, firewall.Successors{}
 	for _, m := range p.definition.GetMachines() {
 		savedIDs[m.GetName()] = m.GetId()
@@ -136,7 +136,7 @@ func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.M
 		if id := savedIDs[appplan.Name(saved, slot.Number)]; id != "" {
 			successors[id] = meta.GetId()
 		}
-		list = append(list, &argonv1.Machine{Meta: meta, Spec: app.GetSpec().GetTemplate()})
+		list = append(list, &catalogv1.Machine{Meta: meta, Spec: app.GetSpec().GetTemplate()})
 	}
 	addresses, first := firewall.Successors{}, p.definition.GetMachine()
 	addresses.AddAddresses(first, first.GetMeta().GetId()) // Older backups lack the addresses of the other instances.
@@ -150,7 +150,7 @@ func (p *plan) instances(st *catalog.State, app *argonv1.App) (list []*argonv1.M
 }
 
 // firewall adds the changes of firewall rules that protect the restored machine or instances.
-func (p *plan) firewall(ctx context.Context, st *catalog.State, restored []*argonv1.Machine, successors firewall.Successors) error {
+func (p *plan) firewall(ctx context.Context, st *catalog.State, restored []*catalogv1.Machine, successors firewall.Successors) error {
 	if p.isDrill() { // A drill's networks are isolated, and hold only its own copies.
 		return nil
 	}
@@ -198,13 +198,13 @@ func (p *plan) noteStaleRules(st *catalog.State, networkID string, successors fi
 
 // matchedBy returns the restored machines whose originals matched one side of a saved rule for network n.
 func matchedBy(
-	side []*argonv1.FirewallPeer, n *catalogv1.Network, restored []*argonv1.Machine, successors firewall.Successors,
-) []*argonv1.Machine {
+	side []*argonv1.FirewallPeer, n *catalogv1.Network, restored []*catalogv1.Machine, successors firewall.Successors,
+) []*catalogv1.Machine {
 	var selected []string
 	for _, peer := range side {
 		selected = append(selected, successors.Of(peer, n)...)
 	}
-	return slices.DeleteFunc(slices.Clone(restored), func(m *argonv1.Machine) bool {
+	return slices.DeleteFunc(slices.Clone(restored), func(m *catalogv1.Machine) bool {
 		return !slices.Contains(selected, m.GetMeta().GetId()) && !record.MatchesPeers(side, m)
 	})
 }
@@ -212,7 +212,7 @@ func matchedBy(
 // ensureDenied recreates a saved deny rule in network n, for only the machines that lack an equivalent.
 func (p *plan) ensureDenied(
 	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, n *catalogv1.Network,
-	restored []*argonv1.Machine, successors firewall.Successors,
+	restored []*catalogv1.Machine, successors firewall.Successors,
 ) error {
 	if !record.Denies(saved.GetSpec()) {
 		return nil
@@ -236,7 +236,7 @@ func (p *plan) ensureDenied(
 
 // denyAsPeers recreates a rule that denied other machines the traffic to or from the given machines.
 func (p *plan) denyAsPeers(
-	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
+	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*catalogv1.Machine,
 ) error {
 	st, _ = p.txn.Preview(st)
 	name, limit := saved.GetMeta().GetName(), uint32(math.MaxUint32)
@@ -252,7 +252,7 @@ func (p *plan) denyAsPeers(
 		case !record.Denies(s):
 			limit = min(limit, s.GetPriority())
 		case isVersionOf(rule, saved):
-			machines = slices.DeleteFunc(machines, func(m *argonv1.Machine) bool {
+			machines = slices.DeleteFunc(machines, func(m *catalogv1.Machine) bool {
 				return record.MatchesPeers(others, m) || record.HasAddressIn(m.GetSpec(), record.PeerSubnets(others...)...)
 			})
 		}
@@ -277,7 +277,7 @@ func isVersionOf(rule, saved *catalogv1.FirewallRule) bool {
 
 // denyAsTargets recreates a rule that applied to the given machines.
 func (p *plan) denyAsTargets(
-	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*argonv1.Machine,
+	ctx context.Context, st *catalog.State, saved *catalogv1.FirewallRule, spec *argonv1.FirewallRuleSpec, machines []*catalogv1.Machine,
 ) error {
 	st, _ = p.txn.Preview(st)
 	limit := uint32(math.MaxUint32)
@@ -316,7 +316,7 @@ func (p *plan) recreateRule(ctx context.Context, st *catalog.State, name string,
 // evaluate reports whether the current rules deny a machine the traffic of a saved rule, whose translated
 // spec is want. It also returns the priority of the first allow rule that applies to the machine.
 func (p *plan) evaluate(
-	st *catalog.State, saved *catalogv1.FirewallRule, want *argonv1.FirewallRuleSpec, m *argonv1.Machine,
+	st *catalog.State, saved *catalogv1.FirewallRule, want *argonv1.FirewallRuleSpec, m *catalogv1.Machine,
 ) (denied bool, firstAllow uint32) {
 	firstDeny, firstAllow := uint32(math.MaxUint32), uint32(math.MaxUint32)
 	for rule := range st.RulesFor(want.GetNetworkId()) {

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -62,14 +63,14 @@ func (r *restorer) requires(other *restorer) bool {
 	return false
 }
 
-func dependsOn(app *argonv1.App, name string) bool {
+func dependsOn(app *catalogv1.App, name string) bool {
 	return slices.ContainsFunc(app.GetSpec().GetDependsOn(), func(d *argonv1.AppDependency) bool {
 		return d.GetApp() == name
 	})
 }
 
 // isAwaited reports whether a waiting app, or another app of the recovery, depends on a restored job.
-func (p *plan) isAwaited(st *catalog.State, job *argonv1.App) bool {
+func (p *plan) isAwaited(st *catalog.State, job *catalogv1.App) bool {
 	for app := range st.Dependents(job) {
 		if app.GetWaitingFor() != "" {
 			return true
@@ -82,7 +83,7 @@ func (p *plan) isAwaited(st *catalog.State, job *argonv1.App) bool {
 
 // startAwaitedJobs starts the jobs that have never run, and without which a restored app cannot start. Such a
 // job is stopped if it was restored before the app.
-func (p *plan) startAwaitedJobs(st *catalog.State, app *argonv1.App) {
+func (p *plan) startAwaitedJobs(st *catalog.State, app *catalogv1.App) {
 	if app.GetDesired() != desiredRunning || p.definition.GetApp().GetWaitingFor() != "" {
 		return
 	}

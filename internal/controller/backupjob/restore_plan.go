@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -46,7 +47,7 @@ type plan struct {
 	// volumeIDs maps the IDs in the definition to those of the new volumes.
 	volumeIDs map[string]string
 	// users holds the updated records of the stopped machines and instances that had a replaced volume.
-	users map[string]*argonv1.Machine
+	users map[string]*catalogv1.Machine
 	// notes describes the differences from the backup.
 	notes []string
 }
@@ -71,7 +72,7 @@ func (p *plan) build(ctx context.Context, st *catalog.State) (err error) {
 		return err
 	}
 	p.workloadID, p.checkpointID = cmp.Or(p.old.Meta.GetId(), catalog.NewID()), catalog.NewID()
-	p.volumeIDs, p.users = map[string]string{}, map[string]*argonv1.Machine{}
+	p.volumeIDs, p.users = map[string]string{}, map[string]*catalogv1.Machine{}
 	if err := p.volumes(st); err != nil {
 		return err
 	}
@@ -126,7 +127,7 @@ func (p *plan) volumes(st *catalog.State) error {
 }
 
 // finalName returns the name of a restored volume. old is the volume that it replaces, or nil.
-func (p *plan) finalName(st *catalog.State, saved, old *argonv1.Volume) (string, error) {
+func (p *plan) finalName(st *catalog.State, saved, old *catalogv1.Volume) (string, error) {
 	switch name := p.volumeName(saved.GetMeta().GetName()); {
 	case saved.GetCheckpointId() != "":
 		return "memory-" + strings.ToLower(p.checkpointID), nil
@@ -148,7 +149,7 @@ func (p *plan) finalName(st *catalog.State, saved, old *argonv1.Volume) (string,
 }
 
 // volume hands a staged volume over under its final name. old is the volume that it replaces, or nil.
-func (p *plan) volume(st *catalog.State, saved, old *argonv1.Volume) error {
+func (p *plan) volume(st *catalog.State, saved, old *catalogv1.Volume) error {
 	name, err := p.finalName(st, saved, old)
 	if err != nil {
 		return err
@@ -201,7 +202,7 @@ func (p *plan) volume(st *catalog.State, saved, old *argonv1.Volume) error {
 }
 
 // replaceVolume puts v in the place of old, and keeps old under v's staged name.
-func (p *plan) replaceVolume(st *catalog.State, old, v *argonv1.Volume) error {
+func (p *plan) replaceVolume(st *catalog.State, old, v *catalogv1.Volume) error {
 	name, user := old.GetMeta().GetName(), volumes.MachineUsing(st, old)
 	switch {
 	case user != nil && old.GetMedium() != v.GetMedium() && p.to.GetKind() == catalog.KindVolume,
@@ -250,7 +251,7 @@ func (p *plan) meta(saved *argonv1.Meta) (*argonv1.Meta, error) {
 }
 
 // keepsUUID reports whether a restored machine can have the system UUID that it had at the backup.
-func (p *plan) keepsUUID(st *catalog.State, m *argonv1.Machine) bool {
+func (p *plan) keepsUUID(st *catalog.State, m *catalogv1.Machine) bool {
 	saved := record.SystemUUID(p.definition.GetMachine())
 	if saved == record.SystemUUID(p.old.Machine) {
 		return true
@@ -264,9 +265,7 @@ func (p *plan) keepsUUID(st *catalog.State, m *argonv1.Machine) bool {
 
 func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetMachine()
-	m := cmp.Or(proto.CloneOf(p.old.Machine), &argonv1.Machine{
-		Kind: record.KindVM, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{},
-	})
+	m := cmp.Or(proto.CloneOf(p.old.Machine), machines.New(nil, saved.GetSpec(), true, p.Now()))
 	if m.Meta, err = p.meta(saved.GetMeta()); err != nil {
 		return err
 	}
@@ -289,16 +288,16 @@ func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 		m.Spec.SystemUuid = ""
 	}
 	m.MachineVersion, m.RequiredGrants = saved.GetMachineVersion(), saved.GetRequiredGrants()
-	m.Run = &argonv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
+	m.Run = &catalogv1.MachineRun{Desired: desiredStopped, GenerationId: catalog.NewGeneration()}
 	m.Status.State, m.Status.Since = argonv1.MachineState_MACHINE_STATE_STOPPED, timestamppb.New(p.Now())
 	if (record.ToRun(saved) || p.options.GetLive() && p.spec.GetType() == record.JobRestore) &&
 		!p.options.GetStopped() && !m.GetSpec().GetTemplate() {
 		m.Run.Desired, m.Status.State = desiredRunning, argonv1.MachineState_MACHINE_STATE_PENDING
 	}
 	if p.definition.GetCheckpoint() == nil {
-		err = machines.PlanRestore(st, p.txn, p.old.Machine, m)
+		err = machines.PlanRestore(ctx, p.write(st, p.txn), p.old.Machine, m)
 	} else {
-		err = p.machineWithMemory(st, m)
+		err = p.machineWithMemory(ctx, st, m)
 	}
 	if err != nil {
 		return err
@@ -306,24 +305,24 @@ func (p *plan) machine(ctx context.Context, st *catalog.State) (err error) {
 	successors := firewall.Successors{saved.GetMeta().GetId(): p.workloadID}
 	successors.AddAddresses(saved, p.workloadID)
 	successors.AddAddresses(p.old.Machine, p.workloadID)
-	return p.firewall(ctx, st, []*argonv1.Machine{m}, successors)
+	return p.firewall(ctx, st, []*catalogv1.Machine{m}, successors)
 }
 
 // machineWithMemory restores a machine as if it had been suspended.
-func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
+func (p *plan) machineWithMemory(ctx context.Context, st *catalog.State, m *catalogv1.Machine) error {
 	saved := p.definition.GetCheckpoint()
 	m.Run.Resume = &argonv1.Resume{CheckpointId: p.checkpointID, BootOnFailure: true}
 	if m.Run.GenerationId = record.NextGeneration(saved.GetMachine(), m.GetRun().GetGenerationId()); !record.ToRun(m) {
 		m.Run.Desired, m.Status.State = argonv1.DesiredState_DESIRED_STATE_SUSPENDED, argonv1.MachineState_MACHINE_STATE_SUSPENDED
 	}
-	if err := machines.PlanRestore(st, p.txn, p.old.Machine, m); err != nil {
+	if err := machines.PlanRestore(ctx, p.write(st, p.txn), p.old.Machine, m); err != nil {
 		return err
 	}
 	sameMAC := func(a, b *argonv1.NetworkInterface) bool { return a.GetMac() == b.GetMac() }
 	if !slices.EqualFunc(m.GetSpec().GetNetworks(), p.definition.GetMachine().GetSpec().GetNetworks(), sameMAC) {
 		p.notef("the guest uses its former MAC and IP addresses, which are blocked, until it reboots")
 	}
-	c := &argonv1.Checkpoint{
+	c := &catalogv1.Checkpoint{
 		Meta:  &argonv1.Meta{Id: p.checkpointID, Name: "restored-" + strings.ToLower(p.checkpointID), Project: p.to.GetProject()},
 		State: argonv1.CheckpointState_CHECKPOINT_STATE_READY, Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND,
 		MachineId: p.workloadID, MemoryVolumeId: p.volumeIDs[saved.GetMemoryVolumeId()],
@@ -331,14 +330,14 @@ func (p *plan) machineWithMemory(st *catalog.State, m *argonv1.Machine) error {
 		Platform: saved.GetPlatform(), Taken: saved.GetTaken(), MemoryBytes: saved.GetMemoryBytes(), StoredBytes: saved.GetStoredBytes(),
 	}
 	c.Machine.Status, c.Machine.Run.Resume = nil, nil
-	c.Machine.Assignment.ActiveHardware = record.HardwareAt(m, &argonv1.Checkpoint{Machine: saved.GetMachine()})
+	c.Machine.Assignment.ActiveHardware = record.HardwareAt(m, &catalogv1.Checkpoint{Machine: saved.GetMachine()})
 	p.txn.Create(c)
 	return nil
 }
 
 func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 	saved := p.definition.GetApp()
-	app := &argonv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped, Restricted: saved.GetRestricted()}
+	app := &catalogv1.App{Spec: proto.CloneOf(saved.GetSpec()), Desired: desiredStopped, Restricted: saved.GetRestricted()}
 	app.RequiredGrants = saved.GetRequiredGrants()
 	if record.IsShare(saved) {
 		app.OriginalId = record.OriginalID(saved)
@@ -375,7 +374,7 @@ func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 	p.instanceAddresses(st, app)
 	p.leaveMissingGroup(st, app.GetSpec().GetTemplate().GetContainer())
 	p.keepRollbackTarget(st, app)
-	if err := apps.PlanRestore(st, p.txn, p.old.App, app, p.Now()); err != nil {
+	if err := apps.PlanRestore(ctx, p.write(st, p.txn), p.old.App, app, p.Now()); err != nil {
 		return err
 	}
 	p.startAwaitedJobs(st, app)
@@ -385,7 +384,7 @@ func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 
 // keepRollbackTarget continues the update that was incomplete in the backup, so that a new app can be rolled back.
 // The earlier revision differs only in its container, because the firewall rules cover only the restored NICs.
-func (p *plan) keepRollbackTarget(st *catalog.State, app *argonv1.App) {
+func (p *plan) keepRollbackTarget(st *catalog.State, app *catalogv1.App) {
 	history := p.definition.GetApp().GetHistory()
 	if len(history) == 0 || p.old.App != nil || p.isDrill() {
 		return
@@ -426,14 +425,14 @@ func (p *plan) leaveMissingGroup(st *catalog.State, c *argonv1.Container) {
 }
 
 // lacksVolume reports whether a job mounts a volume that neither its backup nor the cluster has.
-func (p *plan) lacksVolume(st *catalog.State, saved *argonv1.App) bool {
+func (p *plan) lacksVolume(st *catalog.State, saved *catalogv1.App) bool {
 	return slices.ContainsFunc(backupplan.MountedNames(st, saved), func(name string) bool {
 		return catalog.Named(&st.Volumes, p.mountName(st, name)) == nil
 	})
 }
 
 // matchVolume updates the storage settings that an app's spec states to those of the restored volume.
-func matchVolume(mount *argonv1.AppVolume, v *argonv1.Volume) {
+func matchVolume(mount *argonv1.AppVolume, v *catalogv1.Volume) {
 	if mount.Local = driver.Of(v).Local; mount.GetReplicas() != 0 {
 		mount.Replicas = driver.ReplicasOf(v)
 	}
@@ -446,7 +445,7 @@ func matchVolume(mount *argonv1.AppVolume, v *argonv1.Volume) {
 
 // instanceAddresses chooses the addresses in an app's template. A share asks for its former addresses,
 // because its clients may have mounted it by address.
-func (p *plan) instanceAddresses(st *catalog.State, app *argonv1.App) {
+func (p *plan) instanceAddresses(st *catalog.State, app *catalogv1.App) {
 	nics, had := app.GetSpec().GetTemplate().GetNetworks(), p.definition.GetMachine().GetSpec().GetNetworks()
 	switch keep := p.options.GetKeepAddresses(); {
 	case p.old.App != nil: // The instances keep their addresses.
@@ -538,7 +537,7 @@ func (p *plan) chooseAddresses(st *catalog.State, owner *argonv1.Meta, nics []*a
 			probe := &argonv1.MachineSpec{
 				Networks: []*argonv1.NetworkInterface{{NetworkId: nic.GetNetworkId(), Addresses: []string{address}}},
 			}
-			err := networks.JoinNetworks(st, &argonv1.Machine{Meta: owner, Spec: probe})
+			err := networks.JoinNetworks(st, &catalogv1.Machine{Meta: owner, Spec: probe})
 			// Every cluster generates its own IPv6 prefixes, so such an address is never required.
 			generated := reasonOf(err) == resource.ReasonInvalid && strings.HasPrefix(address, "fd")
 			drop := err != nil && (!required || generated)

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
@@ -39,7 +40,7 @@ func (p *plan) keepRestrictions(s *argonv1.MachineSpec) error {
 }
 
 // keepAppRestrictions is like keepRestrictions, and also covers the settings outside an app's template.
-func (p *plan) keepAppRestrictions(app *argonv1.App) error {
+func (p *plan) keepAppRestrictions(app *catalogv1.App) error {
 	if p.old.App == nil {
 		return nil
 	}
@@ -62,7 +63,7 @@ func (p *plan) keepAppRestrictions(app *argonv1.App) error {
 }
 
 // stopIfMountDropped stops a restored app that lacks one of the saved share mounts.
-func (p *plan) stopIfMountDropped(saved, app *argonv1.App) {
+func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
 	if len(app.GetSpec().GetTemplate().GetShares()) < len(saved.GetSpec().GetTemplate().GetShares()) {
 		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
 		app.Desired = desiredStopped

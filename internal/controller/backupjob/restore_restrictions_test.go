@@ -16,16 +16,16 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/firewall"
 )
 
-func appWith(t *testing.T, spec string) *argonv1.App {
+func appWith(t *testing.T, spec string) *catalogv1.App {
 	t.Helper()
-	app := &argonv1.App{Spec: &argonv1.AppSpec{}, Desired: desiredRunning}
+	app := &catalogv1.App{Spec: &argonv1.AppSpec{}, Desired: desiredRunning}
 	if err := prototext.Unmarshal([]byte(spec), app.Spec); err != nil {
 		t.Fatal(err)
 	}
 	return app
 }
 
-func planOver(old *argonv1.App) *plan {
+func planOver(old *catalogv1.App) *plan {
 	return &plan{restorer: &restorer{restoreJob: &restoreJob{}}, old: backupplan.Workload{App: old}}
 }
 
@@ -76,8 +76,8 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 
 func TestMemoryIsNotRestoredIntoALeftNetwork(t *testing.T) {
 	p, saved := planOver(nil), &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "left"}}}
-	p.old.Machine = &argonv1.Machine{Spec: &argonv1.MachineSpec{}}
-	p.definition = &catalogv1.BackupDefinition{Checkpoint: &argonv1.Checkpoint{}}
+	p.old.Machine = &catalogv1.Machine{Spec: &argonv1.MachineSpec{}}
+	p.definition = &catalogv1.BackupDefinition{Checkpoint: &catalogv1.Checkpoint{}}
 	if err := p.keepRestrictions(saved); reasonOf(err) != resource.ReasonUnsuitable {
 		t.Errorf("got %v, want a refusal", err)
 	}

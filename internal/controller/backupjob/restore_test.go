@@ -36,7 +36,7 @@ func TestVolumeNames(t *testing.T) {
 		}
 		names := strings.Fields(tc.volumes)
 		for _, name := range names {
-			r.definition.Volumes = append(r.definition.Volumes, &argonv1.Volume{Meta: &argonv1.Meta{Name: name}})
+			r.definition.Volumes = append(r.definition.Volumes, &catalogv1.Volume{Meta: &argonv1.Meta{Name: name}})
 		}
 		for i, name := range names {
 			names[i] = r.volumeName(name)
@@ -52,13 +52,13 @@ func replacePlan(t *testing.T, items ...*argonv1.BackupItem) *catalog.State {
 	t.Helper()
 	st, subject := resourcetest.NewState("a"), &argonv1.BackupSubject{Kind: "app", Name: "bus"}
 	old, spec := resourcetest.PutVolume(st, "data", "a"), &argonv1.MachineSpec{VolumeIds: []string{"data"}, Container: &argonv1.Container{Bus: true}}
-	st.Machines.Put("bus", &argonv1.Machine{Meta: &argonv1.Meta{Id: "bus", Name: "bus"}, Kind: record.KindContainer, Spec: spec, Assignment: &argonv1.Assignment{}})
+	st.Machines.Put("bus", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "bus", Name: "bus"}, Kind: record.KindContainer, Spec: spec, Assignment: &catalogv1.Assignment{}})
 	p := &plan{
 		restorer: &restorer{
 			restoreJob: &restoreJob{job: &job{id: "job"}, options: &argonv1.RestoreOptions{Replace: true}},
 			backup:     &argonv1.Backup{Subject: subject, Items: items, AdminOnly: true}, to: subject,
 		},
-		txn: &catalog.Txn{}, old: backupplan.Workload{Volumes: []*argonv1.Volume{old}}, volumeIDs: map[string]string{}, users: map[string]*argonv1.Machine{},
+		txn: &catalog.Txn{}, old: backupplan.Workload{Volumes: []*catalogv1.Volume{old}}, volumeIDs: map[string]string{}, users: map[string]*catalogv1.Machine{},
 	}
 	staged := resourcetest.PutVolume(st, p.stagedName(old), "a")
 	staged.BackupJobId, staged.Meta.Revision, old.Meta.Revision = "job", 1, 1
@@ -86,12 +86,12 @@ func TestReplaceKeepsExcludedVolume(t *testing.T) {
 }
 
 func TestRestoreOrder(t *testing.T) {
-	app := func(name, group, mount string, volumes ...*argonv1.Volume) *restorer {
+	app := func(name, group, mount string, volumes ...*catalogv1.Volume) *restorer {
 		spec := &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: mount}}, Template: &argonv1.MachineSpec{Container: &argonv1.Container{MessagingGroup: group}}}
-		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &catalogv1.BackupDefinition{App: &argonv1.App{Spec: spec}, Volumes: volumes}}
+		return &restorer{to: &argonv1.BackupSubject{Kind: "app", Name: name}, definition: &catalogv1.BackupDefinition{App: &catalogv1.App{Spec: spec}, Volumes: volumes}}
 	}
 	entries := []*restorer{
-		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &argonv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", "db-{instance}"),
+		app("init", "", "db-{instance}"), app("db", "owner", "db-1", &catalogv1.Volume{Meta: &argonv1.Meta{Name: "db-1"}}), app("owner", "owner", "db-{instance}"),
 		app("ping", "pong", ""), app("pong", "ping", ""),
 		{to: &argonv1.BackupSubject{Kind: "share", Name: "home"}},
 	}
@@ -112,7 +112,7 @@ func TestRestoreOrder(t *testing.T) {
 func TestServiceWarnsOfOmittedVolume(t *testing.T) {
 	st, j := resourcetest.NewState("a"), &job{}
 	resourcetest.PutVolume(st, "data", "a")
-	app := &argonv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "data"}}}}
+	app := &catalogv1.App{Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "data"}}}}
 	j.warnOfOmissions(&capture{state: st, Workload: backupplan.Workload{App: app}})
 	if len(j.warnings) != 1 {
 		t.Errorf("got warnings %q, want one about the volume", j.warnings)
@@ -121,10 +121,10 @@ func TestServiceWarnsOfOmittedVolume(t *testing.T) {
 
 func TestOnlyAnIncompleteUpdateKeepsItsRollbackTarget(t *testing.T) {
 	history := []*argonv1.AppRevision{{Revision: 1}, {Revision: 2}, {Revision: 3, Failure: "crashed"}}
-	if got := rollbackTarget(&argonv1.App{History: history, Unverified: true}); len(got) != 1 || got[0].GetRevision() != 2 {
+	if got := rollbackTarget(&catalogv1.App{History: history, Unverified: true}); len(got) != 1 || got[0].GetRevision() != 2 {
 		t.Errorf("during an update: got %v, want revision 2", got)
 	}
-	if got := rollbackTarget(&argonv1.App{History: history}); got != nil {
+	if got := rollbackTarget(&catalogv1.App{History: history}); got != nil {
 		t.Errorf("after an update: got %v", got)
 	}
 }
@@ -184,7 +184,7 @@ func TestRuleByAddressFollowsEveryInstance(t *testing.T) {
 	for number := uint32(1); number <= 4; number++ {
 		name := fmt.Sprint("web-", number)
 		nic := &argonv1.NetworkInterface{Addresses: []string{fmt.Sprint("10.1.0.", number)}}
-		st.Machines.Put(name, &argonv1.Machine{
+		st.Machines.Put(name, &catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: name, Name: name}, InstanceOf: &argonv1.InstanceOf{AppId: "old", Number: number},
 			Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{nic}},
 		})

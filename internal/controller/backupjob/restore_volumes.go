@@ -11,6 +11,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -50,12 +51,12 @@ func (r *restorer) volumeName(name string) string {
 
 // stagedName returns the name that a volume has until the restore is committed. A replaced volume gets
 // this name in exchange.
-func (r *restorer) stagedName(saved *argonv1.Volume) string {
+func (r *restorer) stagedName(saved *catalogv1.Volume) string {
 	return record.WithSuffix(r.volumeName(saved.GetMeta().GetName()), shortHash(r.id, r.backup.GetId(), saved.GetMeta().GetId()))
 }
 
 // staged returns the volume that is being filled for a volume in the definition.
-func (r *restorer) staged(st *catalog.State, saved *argonv1.Volume) (*argonv1.Volume, error) {
+func (r *restorer) staged(st *catalog.State, saved *catalogv1.Volume) (*catalogv1.Volume, error) {
 	v := catalog.Named(&st.Volumes, r.stagedName(saved))
 	if v.GetBackupJobId() != r.id || v.GetRemoving() {
 		return nil, fmt.Errorf("volume %s was removed during the restore", r.stagedName(saved))
@@ -64,7 +65,7 @@ func (r *restorer) staged(st *catalog.State, saved *argonv1.Volume) (*argonv1.Vo
 }
 
 // checkNoLoss returns an error if a volume lacks data although the user has not accepted that.
-func (r *restorer) checkNoLoss(v *argonv1.Volume) error {
+func (r *restorer) checkNoLoss(v *catalogv1.Volume) error {
 	if len(v.GetLostRanges()) > 0 && !r.options.GetAllowDamage() {
 		return fmt.Errorf("volume %s may be incomplete: its backup is damaged, or a recovery of the catalog interrupted its restore",
 			v.GetMeta().GetName())
@@ -95,7 +96,7 @@ func (r *restorer) stage(ctx context.Context) error {
 	return nil
 }
 
-func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv1.Volume) error {
+func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *catalogv1.Volume) error {
 	blob := r.blobOf(saved)
 	want := volumes.CreateOptions{
 		Name: r.stagedName(saved), Size: cmp.Or(blob.GetSizeBytes(), saved.GetSizeBytes()), BackupJob: r.id,
@@ -125,7 +126,7 @@ func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *argonv
 }
 
 // storageFor returns a volume's store and constraints, as far as this cluster can provide them.
-func (r *restorer) storageFor(st *catalog.State, saved *argonv1.Volume) (_ *argonv1.Storage, replicas uint32) {
+func (r *restorer) storageFor(st *catalog.State, saved *catalogv1.Volume) (_ *argonv1.Storage, replicas uint32) {
 	name, store := saved.GetMeta().GetName(), cmp.Or(r.options.GetStore(), driver.StoreName(saved))
 	_, external := driver.Engine(store)
 	if external != "" && catalog.Named(&st.Stores, external) == nil ||
@@ -138,7 +139,7 @@ func (r *restorer) storageFor(st *catalog.State, saved *argonv1.Volume) (_ *argo
 		return storage, r.options.GetReplicas()
 	}
 	replicas = cmp.Or(r.options.GetReplicas(), driver.ReplicasOf(saved), resource.DefaultReplicas)
-	if err := volumes.SetStorage(st, &argonv1.Volume{Meta: saved.GetMeta(), DesiredReplicas: replicas}, saved.GetStorage()); err != nil {
+	if err := volumes.SetStorage(st, &catalogv1.Volume{Meta: saved.GetMeta(), DesiredReplicas: replicas}, saved.GetStorage()); err != nil {
 		r.notef("dropped the placement constraints: %v", err)
 	} else {
 		storage.Class, storage.ServerLabels = saved.GetStorage().GetClass(), saved.GetStorage().GetServerLabels()
@@ -152,7 +153,7 @@ func (r *restorer) awaitStaged(ctx context.Context) error {
 	live := r.options.GetLive() && r.to.GetKind() == catalog.KindMachine
 	copied, progressed := r.copied, time.Now()
 	return r.poll(ctx, func(st *catalog.State) (done bool, err error) {
-		var waiting []*argonv1.Volume
+		var waiting []*catalogv1.Volume
 		var pending int64
 		for _, saved := range r.definition.GetVolumes() {
 			v, err := r.staged(st, saved)
@@ -203,19 +204,19 @@ func (r *restorer) awaitLive(ctx context.Context) error {
 				err = cmp.Or(err, r.checkNoLoss(v))
 			}
 		}
-		waiting := slices.DeleteFunc(w.Volumes, func(v *argonv1.Volume) bool { return v.GetRestore() == nil })
+		waiting := slices.DeleteFunc(w.Volumes, func(v *catalogv1.Volume) bool { return v.GetRestore() == nil })
 		r.reportCopy(st, pending, waiting)
 		return len(waiting) == 0, err
 	})
 }
 
-func bytesToCopy(v *argonv1.Volume) int64 {
+func bytesToCopy(v *catalogv1.Volume) int64 {
 	total := v.GetRestore().GetBlob().GetDataBytes()
 	return int64(total - min(total, v.GetRestore().GetDoneBytes()))
 }
 
 // reportCopy updates the job's progress, and returns the reason why one of the volumes has stalled.
-func (r *restorer) reportCopy(st *catalog.State, pending int64, waiting []*argonv1.Volume) (problem string) {
+func (r *restorer) reportCopy(st *catalog.State, pending int64, waiting []*catalogv1.Volume) (problem string) {
 	copied := max(0, r.dataBytes()-pending)
 	r.meter.add(copied-r.copied, 0)
 	r.copied = copied
@@ -232,7 +233,7 @@ func (r *restorer) reportCopy(st *catalog.State, pending int64, waiting []*argon
 	return problem
 }
 
-func describeLoss(v *argonv1.Volume) string {
+func describeLoss(v *catalogv1.Volume) string {
 	const shown = 20
 	var ranges []volume.Range
 	for _, r := range v.GetLostRanges() {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -15,7 +16,7 @@ import (
 )
 
 // cluster returns a store with three replicas, and with a disk on one server in each given zone.
-func cluster(zones ...string) (*catalog.State, *argonv1.Store) {
+func cluster(zones ...string) (*catalog.State, *catalogv1.Store) {
 	st, d := catalog.NewState(), &argonv1.CephDeployment{Replicas: 3}
 	for i, zone := range zones {
 		id := fmt.Sprint("s", i+1)
@@ -26,7 +27,7 @@ func cluster(zones ...string) (*catalog.State, *argonv1.Store) {
 		st.Leases.Put(id, &argonv1.Lease{ServerId: id})
 		d.Disks = append(d.Disks, &argonv1.CephDisk{Osd: uint32(i), ServerId: id, Phase: cephrecord.OSDActive})
 	}
-	s := &argonv1.Store{Ceph: &argonv1.CephConnection{}, Deployment: d}
+	s := &catalogv1.Store{Ceph: &argonv1.CephConnection{}, Deployment: d}
 	cephlayout.AddMonitors(st, s)
 	for _, m := range d.GetMonitors() {
 		m.Joined = true

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -20,11 +21,11 @@ type LossReports struct {
 }
 
 // Pending reports whether a lost server has Ceph daemons that have not been marked down yet.
-func (r *LossReports) Pending(s *argonv1.Store, lost map[string]time.Time) bool {
+func (r *LossReports) Pending(s *catalogv1.Store, lost map[string]time.Time) bool {
 	return len(r.due(s, lost)) > 0
 }
 
-func (r *LossReports) due(s *argonv1.Store, lost map[string]time.Time) [][]string {
+func (r *LossReports) due(s *catalogv1.Store, lost map[string]time.Time) [][]string {
 	if reported := r.reported.Load(); reported != nil {
 		return lossCommands(s, lost, *reported)
 	}
@@ -53,7 +54,7 @@ func (l Leader) reportLosses(ctx context.Context, storeID string) {
 	}
 }
 
-func (l Leader) runCommands(ctx context.Context, s *argonv1.Store, commands [][]string) error {
+func (l Leader) runCommands(ctx context.Context, s *catalogv1.Store, commands [][]string) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	c, err := l.Client(ctx, s.GetMeta().GetName())
@@ -67,7 +68,7 @@ func (l Leader) runCommands(ctx context.Context, s *argonv1.Store, commands [][]
 //
 // OSDs are marked down but not dead. Fencing does not stop them, so an isolated OSD may serve reads
 // until its read lease expires, and peering has to wait for that.
-func lossCommands(s *argonv1.Store, lost, reported map[string]time.Time) (commands [][]string) {
+func lossCommands(s *catalogv1.Store, lost, reported map[string]time.Time) (commands [][]string) {
 	d := s.GetDeployment()
 	isNew := func(serverID string) bool {
 		since, isLost := lost[serverID]

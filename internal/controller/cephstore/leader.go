@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -80,7 +81,7 @@ func (l Leader) Run(ctx context.Context) error {
 	}
 }
 
-func (l Leader) emit(s *argonv1.Store, severity argonv1.Severity, reason, message string) {
+func (l Leader) emit(s *catalogv1.Store, severity argonv1.Severity, reason, message string) {
 	l.Emit(&argonv1.Event{
 		Severity: severity, Kind: catalog.KindStore, SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName(),
 		Reason: reason, Message: message,
@@ -120,7 +121,7 @@ func (m *manager) run(ctx context.Context) {
 	}
 }
 
-func (m *manager) pass(ctx context.Context, st *catalog.State, s *argonv1.Store) error {
+func (m *manager) pass(ctx context.Context, st *catalog.State, s *catalogv1.Store) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	d := s.GetDeployment()
@@ -146,7 +147,7 @@ func (m *manager) pass(ctx context.Context, st *catalog.State, s *argonv1.Store)
 }
 
 // finishRemoval deletes a store and its key once every server has removed its daemons.
-func (m *manager) finishRemoval(ctx context.Context, st *catalog.State, s *argonv1.Store) error {
+func (m *manager) finishRemoval(ctx context.Context, st *catalog.State, s *catalogv1.Store) error {
 	for id := range st.Servers.All() {
 		if cephrecord.RunsCeph(s, id) {
 			return nil
@@ -164,10 +165,10 @@ func (m *manager) finishRemoval(ctx context.Context, st *catalog.State, s *argon
 }
 
 // observe updates a store's status. It returns an error if Ceph is unreachable.
-func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Store) error {
+func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *catalogv1.Store) error {
 	bounded, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	old := cmp.Or(s.GetStatus(), &argonv1.StoreStatus{})
+	old := cmp.Or(s.GetStatus(), &catalogv1.StoreStatus{})
 	health, unreachable := probe.Health(bounded, c)
 	next := proto.CloneOf(old)
 	next.Health, next.Detail, next.RedundancyReduced = health.GetHealth(), health.GetDetail(), health.GetRedundancyReduced()
@@ -188,7 +189,7 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *argonv1.Sto
 		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()),
 			damp(old.GetAvailableBytes(), next.GetAvailableBytes())
 	}
-	if _, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { s.Status = next }); err != nil {
+	if _, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *catalogv1.Store) { s.Status = next }); err != nil {
 		return err
 	}
 	m.announce(s, old, next)
@@ -203,7 +204,7 @@ func damp(recorded, measured uint64) uint64 {
 	return measured
 }
 
-func (m *manager) announce(s *argonv1.Store, old, next *argonv1.StoreStatus) {
+func (m *manager) announce(s *catalogv1.Store, old, next *catalogv1.StoreStatus) {
 	switch health := record.FormatEnum(next.GetHealth()); next.GetHealth() {
 	case old.GetHealth():
 	case cephrecord.StoreHealthy:

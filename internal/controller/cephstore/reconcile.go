@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -15,7 +16,7 @@ import (
 )
 
 // changing reports whether a deployment has unfinished work, as far as the catalog shows.
-func changing(st *catalog.State, s *argonv1.Store) bool {
+func changing(st *catalog.State, s *catalogv1.Store) bool {
 	d := s.GetDeployment()
 	return d != nil && (!d.GetCreated() ||
 		slices.ContainsFunc(d.GetMonitors(), func(m *argonv1.CephMonitor) bool { return !m.GetJoined() || !cephlayout.Stays(st, m) }) ||
@@ -37,7 +38,7 @@ func (m *manager) reconcile(ctx context.Context, admin deploy.Admin) error {
 	if err != nil {
 		return err
 	}
-	s, err = cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) {
+	s, err = cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *catalogv1.Store) {
 		recordDisks(m.View.State(), s.GetDeployment(), tree)
 	})
 	if err != nil {
@@ -55,13 +56,13 @@ func (m *manager) reconcile(ctx context.Context, admin deploy.Admin) error {
 }
 
 // reconcileMonitors adds missing monitors, removes at most one, and returns the updated record.
-func (m *manager) reconcileMonitors(ctx context.Context, admin deploy.Admin) (*argonv1.Store, error) {
+func (m *manager) reconcileMonitors(ctx context.Context, admin deploy.Admin) (*catalogv1.Store, error) {
 	inQuorum, err := admin.Monitors(ctx)
 	if err != nil {
 		return nil, err
 	}
 	st, removed := m.View.State(), ""
-	update := func(s *argonv1.Store) {
+	update := func(s *catalogv1.Store) {
 		if s.GetRemoving() {
 			return
 		}
@@ -124,7 +125,7 @@ func (m *manager) advanceDisk(ctx context.Context, admin deploy.Admin, d *argonv
 
 // recordPhase records a disk's phase, and the condition that keeps the disk in that phase.
 func (m *manager) recordPhase(ctx context.Context, d *argonv1.CephDisk, to argonv1.CephDiskPhase, wait string) error {
-	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) {
+	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *catalogv1.Store) {
 		for _, current := range s.GetDeployment().GetDisks() {
 			if proto.Equal(current, d) { // Otherwise the next pass decides again.
 				current.Phase, current.WaitingFor = to, wait
@@ -135,7 +136,7 @@ func (m *manager) recordPhase(ctx context.Context, d *argonv1.CephDisk, to argon
 }
 
 // reconcileLayout moves hosts to their zones, and then creates or adjusts the pools.
-func (m *manager) reconcileLayout(ctx context.Context, admin deploy.Admin, st *catalog.State, s *argonv1.Store, tree deploy.Tree) error {
+func (m *manager) reconcileLayout(ctx context.Context, admin deploy.Admin, st *catalog.State, s *catalogv1.Store, tree deploy.Tree) error {
 	depth := cephlayout.ZoneDepth(st, s)
 	for _, server := range cephlayout.DataServers(st, s) {
 		want := cephlayout.LocationAt(server, depth)
@@ -179,6 +180,6 @@ func (m *manager) create(ctx context.Context, admin deploy.Admin, d *argonv1.Cep
 	if serving, err := admin.Serving(ctx); !serving {
 		return err
 	}
-	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *argonv1.Store) { s.Deployment.Created = true })
+	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *catalogv1.Store) { s.Deployment.Created = true })
 	return err
 }

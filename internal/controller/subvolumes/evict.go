@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -75,7 +75,7 @@ func clientsOf(st *catalog.State, store string, lost map[string]time.Time) clien
 	if st.Cluster.GetHaPaused() != nil { // The workloads of a disconnected server keep running.
 		lost = nil
 	}
-	add := func(m *argonv1.Machine) bool {
+	add := func(m *catalogv1.Machine) bool {
 		server := m.GetAssignment().GetServerId()
 		if _, wasLost := lost[server]; m.GetInstanceOf() != nil && server != "" && (!wasLost || placement.Alive(st, server)) {
 			c.hostnames[sharerecord.CephHostname(m)] = true

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
@@ -14,12 +15,12 @@ import (
 
 func TestStaleClients(t *testing.T) {
 	st := catalog.NewState()
-	st.Apps.Put("id", &argonv1.App{Meta: &argonv1.Meta{Id: "id", Name: "home"}, Subvolume: &argonv1.Subvolume{Store: "big"}})
+	st.Apps.Put("id", &catalogv1.App{Meta: &argonv1.Meta{Id: "id", Name: "home"}, Subvolume: &argonv1.Subvolume{Store: "big"}})
 	for id, server := range map[string]string{"running": "up", "pinned": "down", "stopped": ""} {
-		st.Machines.Put(id, &argonv1.Machine{
+		st.Machines.Put(id, &catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: id}, InstanceOf: &argonv1.InstanceOf{App: "web"},
 			Spec:       &argonv1.MachineSpec{Shares: []*argonv1.ShareMount{{Name: "home"}}},
-			Assignment: &argonv1.Assignment{ServerId: server, Epoch: 2},
+			Assignment: &catalogv1.Assignment{ServerId: server, Epoch: 2},
 		})
 	}
 	user := cephfs.User("id", false)

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -37,7 +38,7 @@ type Leader struct {
 	// Lost returns the servers that are considered failed, by ID.
 	Lost func() map[string]time.Time
 	// FailingOver reports whether a store may still send requests to daemons on the lost servers.
-	FailingOver func(s *argonv1.Store, lost map[string]time.Time) bool
+	FailingOver func(s *catalogv1.Store, lost map[string]time.Time) bool
 	Log         *slog.Logger
 }
 
@@ -100,7 +101,7 @@ func (l Leader) reconcileLoop(ctx context.Context, store string) {
 type step func(context.Context, cephfs.Subvolume) (record func(*argonv1.Subvolume), err error)
 
 // perform performs a step, and records the result in the share.
-func (l Leader) perform(ctx context.Context, app *argonv1.App, do step) error {
+func (l Leader) perform(ctx context.Context, app *catalogv1.App, do step) error {
 	bounded, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	var record func(*argonv1.Subvolume)
@@ -115,7 +116,7 @@ func (l Leader) perform(ctx context.Context, app *argonv1.App, do step) error {
 		}
 		record = func(s *argonv1.Subvolume) { s.Problem = problem }
 	}
-	_, err := l.Store.Apps.Update(ctx, app.GetMeta().GetId(), func(app *argonv1.App) error {
+	_, err := l.Store.Apps.Update(ctx, app.GetMeta().GetId(), func(app *catalogv1.App) error {
 		app.Subvolume.Problem = ""
 		record(app.GetSubvolume())
 		return nil
@@ -124,7 +125,7 @@ func (l Leader) perform(ctx context.Context, app *argonv1.App, do step) error {
 }
 
 // nextStep returns the step that a share's subvolume needs, or nil.
-func nextStep(st *catalog.State, app *argonv1.App) step {
+func nextStep(st *catalog.State, app *catalogv1.App) step {
 	want := app.GetSubvolume()
 	switch {
 	case want.GetReleased():

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -17,12 +18,12 @@ func TestImageCollection(t *testing.T) {
 	st := catalog.NewState()
 	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{}}
 	for _, id := range []string{"current", "manual", "previous", "unused"} {
-		st.Images.Put(id, &argonv1.Image{Meta: &argonv1.Meta{Id: id, Name: id}, Automatic: id != "manual"})
+		st.Images.Put(id, &catalogv1.Image{Meta: &argonv1.Meta{Id: id, Name: id}, Automatic: id != "manual"})
 	}
 	spec := func(id string) *argonv1.AppSpec {
 		return &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: id}}}
 	}
-	st.Apps.Put("web", &argonv1.App{
+	st.Apps.Put("web", &catalogv1.App{
 		Meta: &argonv1.Meta{Id: "web", Name: "web"}, Desired: argonv1.DesiredState_DESIRED_STATE_STOPPED,
 		Spec: spec("current"), History: []*argonv1.AppRevision{{Spec: spec("previous")}},
 	})

@@ -3,7 +3,7 @@ package whatif
 import (
 	"math"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -16,8 +16,8 @@ type Outcome struct {
 	Servers, Running, Healthy int
 	// Waiting lists the machines that should be running but are not. Degraded lists the volumes
 	// with too few replicas, and Unavailable lists those with no reachable in-sync replica.
-	Waiting               []*argonv1.Machine
-	Degraded, Unavailable []*argonv1.Volume
+	Waiting               []*catalogv1.Machine
+	Degraded, Unavailable []*catalogv1.Volume
 	// Memory and Disk are the allocated fractions of all servers' capacity.
 	Memory, Disk float64
 	// Score measures the imbalance between servers (balance.Score). Moves lists up to maxMoves

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -12,7 +13,7 @@ import (
 
 // Resync sets a volume's in-sync set to its reachable replicas. It returns catalog.ErrUnchanged if
 // there is nothing to change. If release is true, it also ends the attachment.
-func Resync(v *argonv1.Volume, reaches func(serverID string) bool, release bool, now time.Time) error {
+func Resync(v *catalogv1.Volume, reaches func(serverID string) bool, release bool, now time.Time) error {
 	p := mirror.Proposal{Epoch: v.GetEpoch(), Reasons: map[uint32]string{}, Release: release, Clean: release}
 	same, whole := !release, false
 	for _, r := range v.GetReplicas() {
@@ -32,7 +33,7 @@ func Resync(v *argonv1.Volume, reaches func(serverID string) bool, release bool,
 }
 
 // NeedsResync reports whether Resync would change anything.
-func NeedsResync(v *argonv1.Volume, reaches func(serverID string) bool) bool {
+func NeedsResync(v *catalogv1.Volume, reaches func(serverID string) bool) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		reached := reaches(r.GetServerId())
 		behind := !record.InSync(r) && !record.BeingRemoved(r) && !r.GetRetiring()

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -128,18 +129,18 @@ func (p *Simulation) changed(kind, id string) {
 // simulation takes ownership of the record.
 func (p *Simulation) Put(r proto.Message) {
 	switch r := r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		p.run(r)
 		p.State.Machines.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindMachine, r.GetMeta().GetId())
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		p.heal(r)
 		p.State.Volumes.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindVolume, r.GetMeta().GetId())
-	case *argonv1.App:
+	case *catalogv1.App:
 		p.State.Apps.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindApp, r.GetMeta().GetId())
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		p.State.Images.Put(r.GetMeta().GetId(), r)
 		p.changed(catalog.KindImage, r.GetMeta().GetId())
 	}
@@ -147,13 +148,13 @@ func (p *Simulation) Put(r proto.Message) {
 
 func (p *Simulation) delete(r proto.Message) {
 	switch r := r.(type) {
-	case *argonv1.Machine:
+	case *catalogv1.Machine:
 		p.State.Machines.Delete(r.GetMeta().GetId())
 		p.changed(catalog.KindMachine, r.GetMeta().GetId())
-	case *argonv1.Image:
+	case *catalogv1.Image:
 		p.State.Images.Delete(r.GetMeta().GetId())
 		p.changed(catalog.KindImage, r.GetMeta().GetId())
-	case *argonv1.Volume:
+	case *catalogv1.Volume:
 		p.State.Volumes.Delete(r.GetMeta().GetId())
 		p.changed(catalog.KindVolume, r.GetMeta().GetId())
 	}
@@ -162,7 +163,7 @@ func (p *Simulation) delete(r proto.Message) {
 func (p *Simulation) alive(serverID string) bool { return placement.Alive(p.State, serverID) }
 
 // run updates a machine's record as if its server had brought the machine to its desired state.
-func (p *Simulation) run(m *argonv1.Machine) {
+func (p *Simulation) run(m *catalogv1.Machine) {
 	on := m.GetAssignment()
 	if on.GetServerId() == "" || !p.alive(on.GetServerId()) {
 		return
@@ -174,7 +175,7 @@ func (p *Simulation) run(m *argonv1.Machine) {
 			p.attach(id, volume.Primary{ServerID: on.GetServerId(), MachineID: m.GetMeta().GetId()})
 		}
 	}
-	m.Status = &argonv1.MachineStatus{State: state, ServerId: on.GetServerId(), Epoch: on.GetEpoch(), Since: timestamppb.New(p.now)}
+	m.Status = &catalogv1.MachineStatus{State: state, ServerId: on.GetServerId(), Epoch: on.GetEpoch(), Since: timestamppb.New(p.now)}
 }
 
 func (p *Simulation) attach(volumeID string, h volume.Primary) {
@@ -191,7 +192,7 @@ func (p *Simulation) attach(volumeID string, h volume.Primary) {
 // heal simulates the repairs that a volume's primary would make: deleting replicas, dropping them
 // from the in-sync set, and resyncing them. If the primary has failed, a server with an in-sync
 // replica takes its place.
-func (p *Simulation) heal(v *argonv1.Volume) {
+func (p *Simulation) heal(v *catalogv1.Volume) {
 	v.Replicas = slices.DeleteFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) && p.alive(r.GetServerId())
 	})

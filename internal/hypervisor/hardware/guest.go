@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -42,7 +43,7 @@ func RequiresKVM(s *argonv1.MachineSpec) bool {
 
 // KeepsAcceleration reports whether a machine must not be emulated, because it last ran with KVM and does not ask
 // for emulation. Such a fallback would look like a successful start, but be many times slower.
-func KeepsAcceleration(m *argonv1.Machine) bool {
+func KeepsAcceleration(m *catalogv1.Machine) bool {
 	return m.GetAssignment().GetActiveHardware().GetAcceleration() == argonv1.Acceleration_ACCELERATION_KVM &&
 		m.GetSpec().GetAcceleration() != argonv1.Acceleration_ACCELERATION_TCG
 }
@@ -113,7 +114,7 @@ const maxNICQueues = 8
 
 // NICQueues returns the number of queues of each NIC that is in a network, and whether vhost-net may serve them. The
 // result does not change while the guest runs.
-func NICQueues(m *argonv1.Machine) (queues int, vhostNet bool) {
+func NICQueues(m *catalogv1.Machine) (queues int, vhostNet bool) {
 	h, model := m.GetAssignment().GetActiveHardware(), m.GetSpec().GetModel()
 	onPCI := slices.Contains([]Transport{PCI, PCIExpress}, BoardOf(model.GetArchitecture()).Transport)
 	if h.GetRevision() < record.RevisionMultiqueue || NIC(model) != hypervisor.VirtIONIC || !onPCI {
@@ -132,7 +133,7 @@ const (
 
 // MigrationConnections returns the number of connections that a live migration of the machine's guest uses. Both
 // servers have at least the QEMU of the running machine type, so they agree without negotiation.
-func MigrationConnections(m *argonv1.Machine) int {
+func MigrationConnections(m *catalogv1.Machine) int {
 	h := m.GetAssignment().GetActiveHardware()
 	text, _, _ := strings.Cut(record.MachineVersion(m.GetStatus().GetMachineType()), ".")
 	major, _ := strconv.Atoi(text) // A machine without a version gets 0.

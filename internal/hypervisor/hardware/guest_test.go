@@ -3,6 +3,7 @@ package hardware
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -24,9 +25,9 @@ func TestQueuesAndConnections(t *testing.T) {
 		"emulated NIC":  {&argonv1.Hardware{Revision: now, Cpus: 2}, &argonv1.Model{Nic: argonv1.NicModel_NIC_MODEL_E1000}, "", 1, 1},
 		"Xen":           {&argonv1.Hardware{Revision: now, Cpus: 1, Acceleration: xen}, nil, "10.0", 1, 1},
 	} {
-		m := &argonv1.Machine{
-			Spec: &argonv1.MachineSpec{Model: tt.model}, Status: &argonv1.MachineStatus{MachineType: "pc-q35-" + tt.version},
-			Assignment: &argonv1.Assignment{ActiveHardware: tt.hardware},
+		m := &catalogv1.Machine{
+			Spec: &argonv1.MachineSpec{Model: tt.model}, Status: &catalogv1.MachineStatus{MachineType: "pc-q35-" + tt.version},
+			Assignment: &catalogv1.Assignment{ActiveHardware: tt.hardware},
 		}
 		if queues, _ := NICQueues(m); queues != tt.queues || MigrationConnections(m) != tt.connections {
 			t.Errorf("%s: got %d queues and %d connections", name, queues, MigrationConnections(m))

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -58,6 +59,6 @@ func conforms(t *testing.T, m *argonv1.Model) {
 func migrationConnections(w *fixture) int {
 	installed := must1(version(w.t.Context(), DefaultBinary))
 	h := &argonv1.Hardware{Revision: record.HardwareRevision}
-	status := &argonv1.MachineStatus{MachineType: "pc-q35-" + installed}
-	return hardware.MigrationConnections(&argonv1.Machine{Status: status, Assignment: &argonv1.Assignment{ActiveHardware: h}})
+	status := &catalogv1.MachineStatus{MachineType: "pc-q35-" + installed}
+	return hardware.MigrationConnections(&catalogv1.Machine{Status: status, Assignment: &catalogv1.Assignment{ActiveHardware: h}})
 }

@@ -15,6 +15,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/parselimit"
@@ -131,7 +132,7 @@ type File struct {
 
 // Files returns the files of a machine's seed disk. The result is the same on every server. Each
 // element of mounts holds the fields of an fstab(5) entry that cloud-init adds and mounts.
-func Files(m *argonv1.Machine, mounts ...[]string) ([]File, error) {
+func Files(m *catalogv1.Machine, mounts ...[]string) ([]File, error) {
 	b := m.GetSpec().GetCloudInit()
 	meta, err := yaml.Marshal(map[string]any{
 		"instance-id":    fmt.Sprintf("%s-%d", record.OriginalID(m), b.GetRevision()),

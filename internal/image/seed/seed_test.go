@@ -13,6 +13,7 @@ import (
 	"github.com/diskfs/go-diskfs/filesystem/iso9660"
 	"sigs.k8s.io/yaml"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -60,8 +61,8 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func machine(boot *argonv1.CloudInit) *argonv1.Machine {
-	return &argonv1.Machine{Meta: &argonv1.Meta{Id: "01M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: boot}}
+func machine(boot *argonv1.CloudInit) *catalogv1.Machine {
+	return &catalogv1.Machine{Meta: &argonv1.Meta{Id: "01M", Name: "web"}, Spec: &argonv1.MachineSpec{CloudInit: boot}}
 }
 
 func TestFiles(t *testing.T) {

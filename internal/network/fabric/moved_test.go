@@ -33,8 +33,8 @@ func largeNetworkState(machines int) *catalog.State {
 	}
 	for i := range machines {
 		id := fmt.Sprint("m", i)
-		st.Machines.Put(id, &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: fmt.Sprint("s", i/20)},
+		st.Machines.Put(id, &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: fmt.Sprint("s", i/20)},
 			Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{
 				NetworkId: "shop", Mac: fmt.Sprintf("52:54:00:%02x:%02x:%02x", i>>16, i>>8&0xff, i&0xff), Addresses: []string{address(10, i+2)},
 			}}},
@@ -74,7 +74,7 @@ func TestIncrementalUpdate(t *testing.T) {
 	st, s := largeNetworkState(100), newServer(t, "11.0.0.1")
 	list := layout.Of(st, "s0")
 	s.apply(list...)
-	now := func(id string) *argonv1.Machine { return proto.CloneOf(st.Machines.Get(id)) }
+	now := func(id string) *catalogv1.Machine { return proto.CloneOf(st.Machines.Get(id)) }
 	moved, taken, new := now("m30"), now("m40"), now("m50")
 	moved.Assignment.ServerId = "s2"
 	new.Spec.Networks[0].Addresses = taken.GetSpec().GetNetworks()[0].GetAddresses()
@@ -82,12 +82,12 @@ func TestIncrementalUpdate(t *testing.T) {
 	here.Assignment.ServerId = "s0"
 	for _, step := range []struct {
 		what     string
-		machines map[string]*argonv1.Machine
+		machines map[string]*catalogv1.Machine
 	}{
-		{"migration between other servers", map[string]*argonv1.Machine{"m30": moved}},
-		{"address of a deleted machine is reused", map[string]*argonv1.Machine{"m40": nil, "m50": new}},
-		{"migration to this server", map[string]*argonv1.Machine{"m60": here}},
-		{"migration away and deletion", map[string]*argonv1.Machine{"m60": now("m60"), "m30": nil}},
+		{"migration between other servers", map[string]*catalogv1.Machine{"m30": moved}},
+		{"address of a deleted machine is reused", map[string]*catalogv1.Machine{"m40": nil, "m50": new}},
+		{"migration to this server", map[string]*catalogv1.Machine{"m60": here}},
+		{"migration away and deletion", map[string]*catalogv1.Machine{"m60": now("m60"), "m30": nil}},
 	} {
 		st = st.Clone()
 		var changes []layout.Change

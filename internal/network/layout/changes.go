@@ -7,18 +7,19 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Change holds a machine's old and new records. A record is nil if the machine did not exist.
-type Change struct{ Old, New *argonv1.Machine }
+type Change struct{ Old, New *catalogv1.Machine }
 
 // ChangedBy reports whether a change to a machine may affect a server's networks. The last two
 // arguments are the machine's old and new records, and either may be nil. Most changes to a machine
 // are irrelevant to networking.
-func ChangedBy(list []Network, serverID string, was, is *argonv1.Machine) bool {
-	near := func(m *argonv1.Machine) bool {
+func ChangedBy(list []Network, serverID string, was, is *catalogv1.Machine) bool {
+	near := func(m *catalogv1.Machine) bool {
 		return onServer(m, serverID) || slices.ContainsFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
 			return slices.ContainsFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
 		})
@@ -35,17 +36,17 @@ func ChangedByServer(was, is *argonv1.Server) bool {
 }
 
 // onServer reports whether a machine is on a server or migrating to it.
-func onServer(m *argonv1.Machine, serverID string) bool {
+func onServer(m *catalogv1.Machine, serverID string) bool {
 	return m.GetAssignment().GetServerId() == serverID || m.GetAssignment().GetMigration().GetToServerId() == serverID
 }
 
 // networkFields returns the parts of a machine's record that affect networks.
-func networkFields(m *argonv1.Machine) *argonv1.Machine {
+func networkFields(m *catalogv1.Machine) *catalogv1.Machine {
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return nil
 	}
 	a := m.GetAssignment()
-	return &argonv1.Machine{
+	return &catalogv1.Machine{
 		Meta: &argonv1.Meta{Name: m.GetMeta().GetName(), Labels: m.GetMeta().GetLabels()},
 		Spec: &argonv1.MachineSpec{
 			Networks: m.GetSpec().GetNetworks(), BootUrl: m.GetSpec().GetBootUrl(),
@@ -53,7 +54,7 @@ func networkFields(m *argonv1.Machine) *argonv1.Machine {
 			Container: &argonv1.Container{DnsServers: m.GetSpec().GetContainer().GetDnsServers()},
 		},
 		InstanceOf: &argonv1.InstanceOf{Withdrawn: m.GetInstanceOf().GetWithdrawn()},
-		Assignment: &argonv1.Assignment{
+		Assignment: &catalogv1.Assignment{
 			ServerId: a.GetServerId(), Epoch: a.GetEpoch(),
 			Migration: &argonv1.Migration{Id: a.GetMigration().GetId(), ToServerId: a.GetMigration().GetToServerId()},
 		},

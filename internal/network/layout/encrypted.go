@@ -145,7 +145,7 @@ func peers(st *catalog.State, serverID string, n *catalogv1.Network) []Peer {
 }
 
 // serversOf returns the servers that a machine is on or migrating to.
-func serversOf(m *argonv1.Machine) []string {
+func serversOf(m *catalogv1.Machine) []string {
 	list := []string{m.GetAssignment().GetServerId(), m.GetAssignment().GetMigration().GetToServerId()}
 	return slices.DeleteFunc(list, func(id string) bool { return id == "" })
 }

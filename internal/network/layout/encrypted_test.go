@@ -34,7 +34,7 @@ func TestEncrypted(t *testing.T) {
 		{"a", "", "secret"}, {"b", "", "secret"}, {"b", "c", "secret"}, {"new", "", "secret"}, {"", "", "secret"}, {"a", "", "plain"}, {"d", "", "plain"},
 	} {
 		id := fmt.Sprint(i)
-		one := &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: m.on}, Spec: &argonv1.MachineSpec{
+		one := &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: m.on}, Spec: &argonv1.MachineSpec{
 			Networks: []*argonv1.NetworkInterface{{NetworkId: m.network, Mac: id}},
 		}}
 		if m.to != "" {
@@ -82,7 +82,7 @@ func TestTunnelEndpointHasOwnAddressFamily(t *testing.T) {
 		st := catalog.NewState()
 		st.Servers.Put("own", &argonv1.Server{Address: tt.own, Roles: record.AllRoles()})
 		st.Servers.Put("other", &argonv1.Server{Address: tt.other, Roles: record.AllRoles()})
-		m := &argonv1.Machine{Assignment: &argonv1.Assignment{ServerId: "other"}}
+		m := &catalogv1.Machine{Assignment: &catalogv1.Assignment{ServerId: "other"}}
 		if got := member(st, "own", m, &argonv1.NetworkInterface{NetworkId: "n"}).Endpoint; got.String() != tt.want {
 			t.Errorf("from %s to %s: got endpoint %v, want %s", tt.own, tt.other, got, tt.want)
 		}

@@ -75,7 +75,7 @@ func rule(st *catalog.State, serverID string, r *catalogv1.FirewallRule) Rule {
 
 // addMachine adds a machine to the firewall rule if the rule's selectors match the machine. The
 // machine can match in two roles: as a machine that the rule applies to, or as a remote peer.
-func (r *Rule) addMachine(s *argonv1.FirewallRuleSpec, serverID string, m *argonv1.Machine) {
+func (r *Rule) addMachine(s *argonv1.FirewallRuleSpec, serverID string, m *catalogv1.Machine) {
 	machines, others := record.Sides(s)
 	about, peer := record.MatchesPeers(machines, m), len(others) > 0 && record.MatchesPeers(others, m)
 	if !about && !peer {

@@ -24,8 +24,8 @@ func TestFloatingIPs(t *testing.T) {
 	network("shop", 2, overlay("10.1.0.0/24", false))
 	network("cellar", 3, overlay("10.2.0.0/24", true))
 	machine := func(id, network, own, on, to string) {
-		m := &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: on},
+		m := &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: on},
 			Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "of " + id, NetworkId: network, Addresses: []string{own}}}},
 		}
 		if to != "" {

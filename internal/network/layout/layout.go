@@ -258,7 +258,7 @@ func network(st *catalog.State, serverID string, n *catalogv1.Network) Network {
 }
 
 // interfaces returns a machine's interfaces in a network.
-func interfaces(m *argonv1.Machine, networkID string) (list []*argonv1.NetworkInterface) {
+func interfaces(m *catalogv1.Machine, networkID string) (list []*argonv1.NetworkInterface) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		if i.GetNetworkId() == networkID {
 			list = append(list, i)
@@ -276,7 +276,7 @@ func addresses(i *argonv1.NetworkInterface) (list []netip.Addr) {
 	return list
 }
 
-func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.NetworkInterface) Member {
+func member(st *catalog.State, serverID string, m *catalogv1.Machine, i *argonv1.NetworkInterface) Member {
 	is := Member{
 		Machine: m.GetMeta().GetName(), App: m.GetInstanceOf().GetApp(), MAC: i.GetMac(), Addresses: addresses(i),
 		Rate: m.GetSpec().GetLimits().GetNetworkBytesPerSecond(),
@@ -295,6 +295,6 @@ func member(st *catalog.State, serverID string, m *argonv1.Machine, i *argonv1.N
 	return is
 }
 
-func preservesClientIP(m *argonv1.Machine) bool {
+func preservesClientIP(m *catalogv1.Machine) bool {
 	return slices.ContainsFunc(m.GetSpec().GetPorts(), (*argonv1.PublishedPort).GetPreserveClientIp)
 }

@@ -25,8 +25,8 @@ func TestOf(t *testing.T) {
 		}})
 	}
 	machine := func(id, network, on, to string) {
-		m := &argonv1.Machine{
-			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &argonv1.Assignment{ServerId: on},
+		m := &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: id, Name: id}, Assignment: &catalogv1.Assignment{ServerId: on},
 			Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "x"}, {Mac: id, NetworkId: network, Addresses: []string{"10.0.0." + id}}}},
 		}
 		if to != "" {

@@ -145,8 +145,8 @@ func testState() *catalog.State {
 	return st
 }
 
-func testMachine(id string, address int, networks string) *argonv1.Machine {
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{}}
+func testMachine(id string, address int, networks string) *catalogv1.Machine {
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{}, Assignment: &catalogv1.Assignment{}}
 	for i, n := range strings.Fields(networks) {
 		m.Spec.Networks = append(m.Spec.Networks, &argonv1.NetworkInterface{
 			NetworkId: n, Mac: fmt.Sprint("of ", address, i), Addresses: []string{fmt.Sprintf("10.%d.0.%d", i, address)},

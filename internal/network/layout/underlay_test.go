@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -35,7 +36,7 @@ func TestUnderlay(t *testing.T) {
 func TestUnderlayIncludesDeployedCeph(t *testing.T) {
 	st := catalog.NewState()
 	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1"})
-	st.Stores.Put("big", &argonv1.Store{Deployment: &argonv1.CephDeployment{}})
+	st.Stores.Put("big", &catalogv1.Store{Deployment: &argonv1.CephDeployment{}})
 	for to, want := range map[string]bool{"192.0.2.1:3300": true, "192.0.2.1:7300": true, "192.0.2.1:7301": false, "192.0.2.9:3300": false} {
 		if got := UnderlayOf(st, "a").IsClusterPort(netip.MustParseAddrPort(to)); got != want {
 			t.Errorf("IsClusterPort(%s) = %t, want %t", to, got, want)

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"sync"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -37,7 +38,7 @@ func NewGuests(serverID string) *Guests {
 
 // Open registers a guest's published ports, and returns the local ports that its hypervisor must
 // forward. The result is deterministic, even across restarts.
-func (g *Guests) Open(_ context.Context, m *argonv1.Machine, guestID string) ([]hypervisor.Port, error) {
+func (g *Guests) Open(_ context.Context, m *catalogv1.Machine, guestID string) ([]hypervisor.Port, error) {
 	var ports []hypervisor.Port
 	targets := map[network.Target]string{}
 	for _, p := range m.GetSpec().GetPorts() {
@@ -65,7 +66,7 @@ func (g *Guests) Open(_ context.Context, m *argonv1.Machine, guestID string) ([]
 }
 
 // ownAddress returns the address of a machine's first interface, if that interface is in a network.
-func ownAddress(m *argonv1.Machine) netip.Addr {
+func ownAddress(m *catalogv1.Machine) netip.Addr {
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return netip.Addr{}
 	}
@@ -146,7 +147,7 @@ func Publications(st *catalog.State) []network.Publication {
 }
 
 // starting reports whether an app instance is expected to accept connections soon.
-func starting(m *argonv1.Machine) bool {
+func starting(m *catalogv1.Machine) bool {
 	s := m.GetStatus()
 	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil ||
 		s.GetUnhealthy() && s.GetReason() != ""

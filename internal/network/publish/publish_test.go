@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/network"
@@ -17,7 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestGuests(t *testing.T) {
 	g := NewGuests("S")
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{
 		{ClusterPort: 8080, GuestPort: 80}, {ClusterPort: 8081, GuestPort: 80}, {ClusterPort: 22, GuestPort: 22},
 	}}}
 	first, err := g.Open(t.Context(), m, "M-1")
@@ -45,8 +46,8 @@ func TestPublications(t *testing.T) {
 		t.Errorf("Publications(nil) = %v", got)
 	}
 	st := catalog.NewState()
-	st.Machines.Put("M", &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "S", Epoch: 3},
+	st.Machines.Put("M", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "S", Epoch: 3},
 		Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}},
 	})
 	got := Publications(st)
@@ -81,7 +82,7 @@ func TestClosed(t *testing.T) {
 // A machine with its own address is reached directly, not through its hypervisor.
 func TestGuestInNetwork(t *testing.T) {
 	g := NewGuests("S")
-	m := &argonv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{
 		Ports:    []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}},
 		Networks: []*argonv1.NetworkInterface{{NetworkId: "N", Addresses: []string{"10.7.0.2"}}},
 	}}

@@ -107,9 +107,9 @@ func deleteProject(ctx context.Context, w standard.Write, p *catalogv1.Project) 
 // contents describes the objects that prevent the removal of the selected project.
 func contents(st *catalog.State) []string {
 	return slices.Concat(
-		namesOf("machine", &st.Machines, func(m *argonv1.Machine) bool { return st.Apps.Has(m.GetInstanceOf().GetAppId()) }),
+		namesOf("machine", &st.Machines, func(m *catalogv1.Machine) bool { return st.Apps.Has(m.GetInstanceOf().GetAppId()) }),
 		namesOf("app", &st.Apps, record.IsShare),
-		namesOf("share", &st.Apps, func(app *argonv1.App) bool { return !record.IsShare(app) }),
+		namesOf("share", &st.Apps, func(app *catalogv1.App) bool { return !record.IsShare(app) }),
 		namesOf("volume", &st.Volumes, nil), namesOf("checkpoint", &st.Checkpoints, nil), namesOf("image", &st.Images, nil),
 		namesOf("secret", &st.Secrets, nil), namesOf("floating IP", &st.FloatingIPs, nil), namesOf("firewall rule", &st.Firewall, nil),
 		namesOf("network", &st.Networks, func(n *catalogv1.Network) bool { return n.GetMeta().GetName() == record.DefaultNetwork }),

@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -19,7 +20,7 @@ import (
 
 // activity describes the operations in progress on a volume, one per line, with their progress and
 // estimated remaining time.
-func activity(st *catalog.State, v *argonv1.Volume) []string {
+func activity(st *catalog.State, v *catalogv1.Volume) []string {
 	if v.GetRemoving() {
 		return nil
 	}
@@ -81,7 +82,7 @@ func activity(st *catalog.State, v *argonv1.Volume) []string {
 // imageFetchProgress describes the progress of an image download that a new replica is waiting for.
 // The replica's server must fetch the image before it can create the replica. The result is "" if
 // the replica is not waiting for an image.
-func imageFetchProgress(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) string {
+func imageFetchProgress(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) string {
 	i := st.Images.Get(v.GetBase().GetImageId())
 	if i == nil || r.GetState() != creating {
 		return ""
@@ -104,7 +105,7 @@ func imageFetchProgress(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica
 }
 
 // snapshotSize returns the size of the volume's named snapshot.
-func snapshotSize(v *argonv1.Volume, name string) uint64 {
+func snapshotSize(v *catalogv1.Volume, name string) uint64 {
 	for _, s := range v.GetSnapshots() {
 		if s.GetName() == name {
 			return s.GetSizeBytes()
@@ -115,7 +116,7 @@ func snapshotSize(v *argonv1.Volume, name string) uint64 {
 
 // flattening describes the replicas that still read from the base of a volume that is being
 // flattened.
-func flattening(st *catalog.State, v *argonv1.Volume) []string {
+func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 	if !v.GetBase().GetFlattening() {
 		return nil
 	}
@@ -138,7 +139,7 @@ func flattening(st *catalog.State, v *argonv1.Volume) []string {
 	return lines
 }
 
-func replicaName(st *catalog.State, v *argonv1.Volume, id uint32) string {
+func replicaName(st *catalog.State, v *catalogv1.Volume, id uint32) string {
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == id {
 			return "server " + resource.ServerName(st, r.GetServerId())

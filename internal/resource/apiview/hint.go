@@ -3,6 +3,7 @@ package apiview
 import (
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -29,7 +30,7 @@ func diskProblem(d *argonv1.Disk) *argonv1.Hint {
 
 // statusReason returns the reason in a machine's status, together with a suggested action. It
 // returns nil if there is no action to suggest.
-func statusReason(st *catalog.State, m *argonv1.Machine) *argonv1.Hint {
+func statusReason(st *catalog.State, m *catalogv1.Machine) *argonv1.Hint {
 	reason := m.GetStatus().GetReason()
 	if reason == "" {
 		return nil

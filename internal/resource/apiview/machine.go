@@ -1,29 +1,115 @@
 package apiview
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// WithoutSecrets returns a machine for display, without its sensitive or large cloud-init fields.
-func WithoutSecrets(m *argonv1.Machine) *argonv1.Machine {
-	if m.GetSpec().GetCloudInit() == nil {
-		return m
+// Machine returns the public form of a machine or an instance.
+func Machine(st *catalog.State, m *catalogv1.Machine) *argonv1.Machine {
+	return resource.Present(st, &argonv1.Machine{Status: machineStatus(st, m)}, m, MachineSpec(st, m))
+}
+
+// MachineSpec returns a copy of a machine's spec as clients write it, with IDs in its references.
+func MachineSpec(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineSpec {
+	s := cmp.Or(proto.CloneOf(m.GetSpec()), &argonv1.MachineSpec{})
+	if record.IsContainer(m) {
+		return s
 	}
-	m = proto.CloneOf(m)
-	b := m.GetSpec().GetCloudInit()
-	b.PasswordHash, b.UserData, b.NetworkConfig, b.ContentId = "", nil, nil, ""
-	return m
+	s.CloudInit, s.VolumeIds, s.Stopped, s.MachineVersion = nil, nil, !record.ToRun(m), m.GetMachineVersion()
+	own := OwnDisk(st, m)
+	if own != nil {
+		s.DiskBytes, s.Replicas, s.Storage = desiredSize(own), driver.ReplicasOf(own), storageOf(own)
+	}
+	for i, id := range record.DesiredDisks(m) {
+		v, mounts := st.Volumes.Get(id), s.GetContainer().GetMounts()
+		switch {
+		case i == 0 && v == own && imageOf(st, v) != "":
+			s.Image = imageOf(st, v)
+		case i > 0 && i <= len(mounts):
+			s.Volumes = append(s.Volumes, schema.Pick(&argonv1.AppVolume{
+				Name: v.GetMeta().GetName(), SizeBytes: desiredSize(v), Replicas: driver.ReplicasOf(v), Local: driver.Of(v).Local,
+			}, mounts[i-1]))
+		case i == 0 || v.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED: // A machine may boot from a CD's volume.
+			s.VolumeIds = append(s.VolumeIds, id)
+		}
+		switch v.GetMedium() {
+		case argonv1.Medium_MEDIUM_CD:
+			s.Cd = imageOf(st, v)
+		case argonv1.Medium_MEDIUM_FLOPPY:
+			s.Floppy = imageOf(st, v)
+		}
+	}
+	return s
+}
+
+// OwnDisk returns the first disk that was created with a machine, or nil.
+func OwnDisk(st *catalog.State, m *catalogv1.Machine) *catalogv1.Volume {
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		v := st.Volumes.Get(id)
+		if v.GetOwnerMachineId() == m.GetMeta().GetId() && v.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED {
+			return v
+		}
+	}
+	return nil
+}
+
+func machineStatus(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineStatus {
+	at := m.GetAssignment().GetServerId()
+	s := schema.Pick(&argonv1.MachineStatus{
+		AssignedServerId: at, AssignedEpoch: m.GetAssignment().GetEpoch(), SystemUuid: record.SystemUUID(m),
+		PendingRestart: PendingRestart(m, m), ClosedPorts: closedPorts(st, m), PendingHotplug: pendingHotplug(st, m),
+		ServerLost: m.GetStatus().GetBeforeLoss() != nil, AwaitsImage: appplan.AwaitsImage(m),
+		Hints: resource.Actionable(statusReason(st, m)),
+	}, m, m.GetRun(), m.GetAssignment(), m.GetStatus())
+	s.ServerId, s.Epoch = m.GetStatus().GetServerId(), m.GetStatus().GetEpoch() // The assignment has these names too.
+	s.Reason = cmp.Or(quarantine.Reason(st, catalog.KindMachine, m), s.GetReason())
+	if s.GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED && !record.ToRun(m) && !record.Stopped(m) {
+		// A client that waits for "stopped" must not continue before the machine has released its server.
+		s.State = argonv1.MachineState_MACHINE_STATE_STOPPING
+	}
+	if c := m.GetSpec().GetCloudInit(); c != nil {
+		s.CloudInit = &argonv1.CloudInit{Revision: c.GetRevision(), User: c.GetUser(), SshKeys: c.GetSshKeys()}
+	}
+	if at != "" {
+		s.ServerName = resource.ServerName(st, at)
+	}
+	for _, w := range st.Usage.Get(at).GetWorkloads() {
+		if w.GetMachineId() == m.GetMeta().GetId() && record.Running(m) {
+			s.CpuPercent = proto.Uint32(w.GetCpuPercent())
+		}
+	}
+	s.DiskSizes = nil
+	for _, d := range m.GetStatus().GetDiskSizes() {
+		d = proto.CloneOf(d)
+		d.VolumeId = st.TargetName(schema.Reference{Kind: catalog.KindVolume, Name: d.GetVolumeId(), ByID: true})
+		s.DiskSizes = append(s.DiskSizes, d)
+	}
+	for _, id := range m.GetSpec().GetVolumeIds() {
+		s.VolumeNames = append(s.VolumeNames, cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id))
+		if disk := st.Volumes.Get(id); disk != nil {
+			s.Activity = append(s.Activity, activity(st, disk)...)
+		}
+	}
+	return s
 }
 
 // PendingRestart lists the changes that take effect only when a running machine next starts.
-func PendingRestart(old, now *argonv1.Machine) []string {
+func PendingRestart(old, now *catalogv1.Machine) []string {
 	if old.GetAssignment().GetServerId() == "" {
 		return nil
 	}

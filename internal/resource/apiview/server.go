@@ -8,6 +8,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
@@ -20,7 +21,7 @@ import (
 
 // HasOnlyInSyncReplica reports whether a server has a volume's only in-sync replica. Replicas on
 // removed servers are ignored, although the volume's record may still list them for a short time.
-func HasOnlyInSyncReplica(st *catalog.State, v *argonv1.Volume, serverID string) bool {
+func HasOnlyInSyncReplica(st *catalog.State, v *catalogv1.Volume, serverID string) bool {
 	here, elsewhere := false, false
 	for _, r := range v.GetReplicas() {
 		switch {
@@ -47,7 +48,7 @@ func SoleImageCopies(st *catalog.State, serverID string) []string {
 
 // onlyCopy reports whether a server has the only complete copy of an image. Copies on removed
 // servers are ignored.
-func onlyCopy(st *catalog.State, i *argonv1.Image, serverID string) bool {
+func onlyCopy(st *catalog.State, i *catalogv1.Image, serverID string) bool {
 	here, elsewhere := false, false
 	for _, c := range i.GetCopies() {
 		switch {
@@ -162,7 +163,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 }
 
 // machineWaits describes why a machine is still on a drained server.
-func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) string {
+func machineWaits(l *placement.Ledger, s *argonv1.Server, m *catalogv1.Machine) string {
 	switch {
 	case m.GetAssignment().GetMigration() != nil:
 		return "is being live-migrated"
@@ -183,7 +184,7 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *argonv1.Machine) st
 }
 
 // replicaWaits describes why a replica has not yet left its server.
-func replicaWaits(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *argonv1.Hint {
+func replicaWaits(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) *argonv1.Hint {
 	if record.BeingRemoved(r) {
 		return record.Hint("is being deleted")
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
@@ -15,16 +16,16 @@ import (
 func TestActivity(t *testing.T) {
 	now := time.Now()
 	st := resourcetest.NewState("a", "b")
-	v := &argonv1.Volume{
+	v := &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "V", Name: "db"}, SizeBytes: 10 << 30, DesiredSizeBytes: 20 << 30, RollbackTo: 1,
 		Scrub:     &argonv1.Scrub{Requested: 1},
 		Snapshots: []*argonv1.Snapshot{{Id: 1, Name: "monday", State: argonv1.SnapshotState_SNAPSHOT_STATE_READY}, {Id: 2, Name: "tuesday", State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}},
 		Replicas:  []*argonv1.Replica{{Id: 1, ServerId: "a", Based: true}, {Id: 2, ServerId: "c", Based: true}},
 		Base:      &argonv1.Base{ImageId: "I", Flattening: true},
 	}
-	st.Images.Put("I", &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}})
+	st.Images.Put("I", &catalogv1.Image{Meta: &argonv1.Meta{Name: "debian"}})
 	st.Usage.Put("a", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "V", ReplicaId: 1, FlattenedBytes: 3 << 30}}})
-	st.VolumeStatus.Put("V", &argonv1.VolumeStatus{
+	st.VolumeStatus.Put("V", &argonv1.PrimaryStatus{
 		Updated:       timestamppb.New(now),
 		ScrubbedBytes: 5 << 30, RollbackDoneBytes: 1, RollbackTotalBytes: 3,
 		Resyncs: []*argonv1.ResyncProgress{{ReplicaId: 2, DoneBytes: 1 << 30, TotalBytes: 4 << 30, Started: timestamppb.New(now.Add(-30 * time.Second)), Snapshot: "monday"}},

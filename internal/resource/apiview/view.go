@@ -8,16 +8,13 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
-	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/quarantine"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
-	"github.com/argon-cluster/argon/internal/volume/driver"
-	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file contains the pure functions that convert records to API views.
@@ -59,43 +56,9 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	return v
 }
 
-func Machine(st *catalog.State, m *argonv1.Machine) *argonv1.MachineView {
-	if reason := quarantine.Reason(st, catalog.KindMachine, m); reason != "" {
-		m = proto.CloneOf(m)
-		proto.Merge(m, &argonv1.Machine{Status: &argonv1.MachineStatus{Reason: reason}})
-	}
-	if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_STOPPED && !record.ToRun(m) && !record.Stopped(m) {
-		// A client that waits for "stopped" must not continue before the machine has released its server.
-		m = proto.CloneOf(m)
-		m.Status.State = argonv1.MachineState_MACHINE_STATE_STOPPING
-	}
-	v := &argonv1.MachineView{Machine: WithoutSecrets(m), Hints: resource.Actionable(statusReason(st, m))}
-	if m.GetAssignment().GetServerId() != "" {
-		v.ServerName = resource.ServerName(st, m.GetAssignment().GetServerId())
-		for _, w := range st.Usage.Get(m.GetAssignment().GetServerId()).GetWorkloads() {
-			if w.GetMachineId() == m.GetMeta().GetId() && record.Running(m) {
-				v.CpuPercent = proto.Uint32(w.GetCpuPercent())
-			}
-		}
-	}
-	for _, i := range m.GetSpec().GetNetworks() {
-		v.NetworkNames = append(v.NetworkNames, cmp.Or(st.Networks.Get(i.GetNetworkId()).GetMeta().GetName(), i.GetNetworkId()))
-	}
-	v.PendingRestart = PendingRestart(m, m)
-	v.ClosedPorts = closedPorts(st, m)
-	v.PendingHotplug = pendingHotplug(st, m)
-	for _, id := range m.GetSpec().GetVolumeIds() {
-		v.VolumeNames = append(v.VolumeNames, cmp.Or(st.Volumes.Get(id).GetMeta().GetName(), id))
-		if disk := st.Volumes.Get(id); disk != nil {
-			v.Activity = append(v.Activity, activity(st, disk)...)
-		}
-	}
-	return v
-}
-
 // pendingHotplug describes the changes that are still being applied to a machine's running guest:
 // resizes, and disks or NICs that are being added or removed.
-func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
+func pendingHotplug(st *catalog.State, m *catalogv1.Machine) []string {
 	if m.GetAssignment().GetServerId() == "" {
 		return nil
 	}
@@ -118,29 +81,6 @@ func pendingHotplug(st *catalog.State, m *argonv1.Machine) []string {
 		lines = append(lines, fmt.Sprintf("removing NIC %s: waiting for the guest to release it or stop", mac))
 	}
 	return lines
-}
-
-func Volume(st *catalog.State, v *argonv1.Volume) *argonv1.VolumeView {
-	health, advice := VolumeHealth(st, v)
-	if reason := quarantine.Reason(st, catalog.KindVolume, v); reason != "" {
-		advice = record.Hint(reason)
-	}
-	view := &argonv1.VolumeView{
-		Volume: v, Status: st.VolumeStatus.Get(v.GetMeta().GetId()), Health: health, Advice: advice.GetText(),
-		Hints:    resource.Actionable(advice),
-		Activity: activity(st, v), Base: baseName(st, v.GetBase()), Clones: resource.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), 0)),
-	}
-	for _, r := range v.GetReplicas() {
-		if u := placement.ReplicaUsage(st, v, r); u != nil {
-			view.Usage = append(view.Usage, u)
-		}
-	}
-	return view
-}
-
-// VolumeHealth returns a volume's health and advice on what to do about it, as its store reports them.
-func VolumeHealth(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
-	return driver.For(v).Health(st, v)
 }
 
 // CatalogWarnings warns that the catalog is full or is filling up.
@@ -211,7 +151,7 @@ func kvmHosts(servers []*argonv1.Server) []*argonv1.Server {
 }
 
 // closedPorts lists a machine's published ports that live servers cannot open.
-func closedPorts(st *catalog.State, m *argonv1.Machine) []string {
+func closedPorts(st *catalog.State, m *catalogv1.Machine) []string {
 	if len(m.GetSpec().GetPorts()) == 0 {
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -24,11 +25,11 @@ func TestMachineIsStoppingUntilUnassigned(t *testing.T) {
 		"a": argonv1.MachineState_MACHINE_STATE_STOPPING,
 		"":  argonv1.MachineState_MACHINE_STATE_STOPPED,
 	} {
-		m := &argonv1.Machine{
-			Assignment: &argonv1.Assignment{ServerId: server},
-			Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
+		m := &catalogv1.Machine{
+			Assignment: &catalogv1.Assignment{ServerId: server},
+			Status:     &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_STOPPED},
 		}
-		if got := Machine(resourcetest.NewState("a"), m).GetMachine().GetStatus().GetState(); got != want {
+		if got := Machine(resourcetest.NewState("a"), m).GetStatus().GetState(); got != want {
 			t.Errorf("assigned to %q: got %v, want %v", server, got, want)
 		}
 	}
@@ -41,25 +42,25 @@ func TestVolumeHealth(t *testing.T) {
 	type replicas = []*argonv1.Replica
 	for name, c := range map[string]struct {
 		alive    []string
-		volume   *argonv1.Volume
+		volume   *catalogv1.Volume
 		health   argonv1.VolumeHealth
 		contains string
 	}{
-		"healthy":                   {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", resourcetest.InSync)}}, healthy, ""},
-		"creating":                  {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", creating)}}, beingCreated, "created on a"},
-		"nowhere":                   {[]string{"a"}, &argonv1.Volume{}, beingCreated, "add servers"},
-		"local without a replica":   {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "[REMOVE_LOST volume"},
-		"local on a removed server": {[]string{"a"}, &argonv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", resourcetest.InSync)}}, unavailable, "[REMOVE_LOST volume"},
-		"image gone":                {[]string{"a"}, &argonv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingCreated, "image no longer exists"},
-		"one server down":           {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", resourcetest.InSync)}}, degraded, "start server b"},
-		"resyncing":                 {[]string{"a", "b"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
-		"out of sync and down":      {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
-		"too few replicas":          {[]string{"a"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync)}}, degraded, "add servers"},
-		"all in-sync replicas down": {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
-		"server removed":            {[]string{"c"}, &argonv1.Volume{Replicas: replicas{replica("x", resourcetest.InSync)}}, unavailable, "[ADD_DISK disk orphaned]"},
-		"none in sync":              {[]string{"c"}, &argonv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "[PROMOTE volume v stale]"},
-		"removing":                  {[]string{"a"}, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
-		"removing, waiting":         {nil, &argonv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
+		"healthy":                   {[]string{"a", "b"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", resourcetest.InSync)}}, healthy, ""},
+		"creating":                  {[]string{"a", "b"}, &catalogv1.Volume{Replicas: replicas{replica("a", creating)}}, beingCreated, "created on a"},
+		"nowhere":                   {[]string{"a"}, &catalogv1.Volume{}, beingCreated, "add servers"},
+		"local without a replica":   {[]string{"a"}, &catalogv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "[REMOVE_LOST volume"},
+		"local on a removed server": {[]string{"a"}, &catalogv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", resourcetest.InSync)}}, unavailable, "[REMOVE_LOST volume"},
+		"image gone":                {[]string{"a"}, &catalogv1.Volume{Base: &argonv1.Base{ImageId: "I"}}, beingCreated, "image no longer exists"},
+		"one server down":           {[]string{"a"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", resourcetest.InSync)}}, degraded, "start server b"},
+		"resyncing":                 {[]string{"a", "b"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", outOfSync)}}, degraded, "copied to b"},
+		"out of sync and down":      {[]string{"a"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", outOfSync)}}, degraded, "start server b"},
+		"too few replicas":          {[]string{"a"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync)}}, degraded, "add servers"},
+		"all in-sync replicas down": {[]string{"c"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("c", outOfSync)}}, unavailable, "start that server"},
+		"server removed":            {[]string{"c"}, &catalogv1.Volume{Replicas: replicas{replica("x", resourcetest.InSync)}}, unavailable, "[ADD_DISK disk orphaned]"},
+		"none in sync":              {[]string{"c"}, &catalogv1.Volume{Epoch: 1, Replicas: replicas{replica("c", outOfSync)}}, unavailable, "[PROMOTE volume v stale]"},
+		"removing":                  {[]string{"a"}, &catalogv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, ""},
+		"removing, waiting":         {nil, &catalogv1.Volume{Removing: true, Replicas: replicas{replica("a", removing)}}, beingRemoved, "once a is back"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.volume.Meta, c.volume.DesiredReplicas = &argonv1.Meta{Name: "v"}, 2
@@ -81,7 +82,7 @@ func TestWarnings(t *testing.T) {
 	growing := resourcetest.NewState("a", "b", "c")
 	growing.Servers.Get("c").VoterRole = argonv1.VoterRole_VOTER_ROLE_LEARNER
 	single := resourcetest.NewState("a", "b", "c")
-	single.Volumes.Put("V", &argonv1.Volume{
+	single.Volumes.Put("V", &catalogv1.Volume{
 		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 1,
 		Replicas: []*argonv1.Replica{{ServerId: "b", State: resourcetest.InSync}},
 	})
@@ -91,7 +92,7 @@ func TestWarnings(t *testing.T) {
 	filled.Servers.Get("b").DirectoryProblem = "the file system of /d is full"
 	bad := resourcetest.NewState("a", "b", "c")
 	bad.Servers.Get("b").Disks = []*argonv1.Disk{{Path: "/volumes", Problem: "it burns"}}
-	bad.Volumes.Put("V", &argonv1.Volume{
+	bad.Volumes.Put("V", &catalogv1.Volume{
 		Meta: &argonv1.Meta{Name: "v"}, DesiredReplicas: 2,
 		Replicas: []*argonv1.Replica{{ServerId: "a", State: resourcetest.InSync}, {ServerId: "b", State: resourcetest.InSync}},
 	})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -141,7 +142,7 @@ func redundancyWarnings(servers []*argonv1.Server) (w []Warning) {
 	return w
 }
 
-func volumeWarnings(st *catalog.State, v *argonv1.Volume) (w []Warning) {
+func volumeWarnings(st *catalog.State, v *catalogv1.Volume) (w []Warning) {
 	store := driver.For(v)
 	// The volumes in a Ceph store share its health, for which one warning is enough.
 	if health, advice := store.Health(st, v); (health == degraded || health == unavailable) && !record.External(v) {
@@ -155,7 +156,7 @@ func volumeWarnings(st *catalog.State, v *argonv1.Volume) (w []Warning) {
 	return w
 }
 
-func workloadWarnings(st *catalog.State, m *argonv1.Machine) (w []Warning) {
+func workloadWarnings(st *catalog.State, m *catalogv1.Machine) (w []Warning) {
 	name, isShare := m.GetMeta().GetName(), record.IsFileServer(m.GetSpec())
 	if isShare && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED {
 		w = append(w, About("share-unavailable", m, record.Hintf("share %s is unavailable: %s", name, m.GetStatus().GetReason())))
@@ -189,7 +190,7 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 }
 
 // appWarnings reports an update that has failed and was not rolled back, which may have left the app down.
-func appWarnings(app *argonv1.App) []Warning {
+func appWarnings(app *catalogv1.App) []Warning {
 	if !app.GetUpdatePaused() {
 		return nil
 	}

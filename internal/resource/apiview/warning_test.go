@@ -5,13 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 func TestPausedUpdateIsAWarning(t *testing.T) {
 	st := catalog.NewState()
-	st.Apps.Put("A", &argonv1.App{Meta: &argonv1.Meta{Id: "A", Name: "db"}, UpdatePaused: true, Problem: "update paused"})
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "db"}, UpdatePaused: true, Problem: "update paused"})
 	if got := fmt.Sprint(Warnings(st)); !strings.Contains(got, "app db: update paused") {
 		t.Errorf("the warnings %s omit the app", got)
 	}

@@ -9,10 +9,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 const (
@@ -25,7 +28,7 @@ const (
 )
 
 // appBus fills in the fixed settings of a bus, and validates an app's messaging group.
-func appBus(_ *catalog.State, app *argonv1.App) error {
+func appBus(_ *catalog.State, app *catalogv1.App) error {
 	s, c, is := app.GetSpec(), app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if c.GetMessagingGroup() != "" {
 		if err := resource.CheckName("messaging group", c.GetMessagingGroup()); err != nil {
@@ -77,16 +80,17 @@ func (s Service) CreateBus(ctx context.Context, req *argonv1.CreateBusRequest) (
 	if limit := req.GetLimitBytes(); limit > 0 {
 		container.Arguments = []string{fmt.Sprintf("--limit=%dMiB", limit/resource.MiB)}
 	}
-	res, err := s.CreateApp(ctx, &argonv1.CreateAppRequest{
-		Name: cmp.Or(req.GetName(), bus.DefaultName),
+	app := &argonv1.App{
+		Meta: &argonv1.Meta{Name: cmp.Or(req.GetName(), bus.DefaultName)},
 		Spec: &argonv1.AppSpec{
 			Singleton: true, Instances: 1, Zone: req.GetZone(),
 			Template: &argonv1.MachineSpec{Container: container, MemoryBytes: req.GetMemoryBytes()},
 			Volumes:  []*argonv1.AppVolume{{SizeBytes: req.GetSizeBytes(), Replicas: req.GetReplicas()}},
 		},
-	})
+	}
+	res, err := standard.For(s.Env, Kind()).CreateResource(ctx, &argonv1.CreateResourceRequest{Resource: schema.Wrap(app)})
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CreateBusResponse{App: res.GetApp()}, nil
+	return &argonv1.CreateBusResponse{App: res.GetResource().GetApp()}, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
@@ -76,12 +77,12 @@ func checkExecOptions(start *argonv1.ExecInAppRequest_Start) error {
 
 // runningInstance returns the app's running instance with the given number. For number 0 it returns
 // any running instance, preferring a local one.
-func runningInstance(ctx context.Context, env *resource.Env, app string, number uint32) (*argonv1.Machine, error) {
+func runningInstance(ctx context.Context, env *resource.Env, app string, number uint32) (*catalogv1.Machine, error) {
 	instances, err := lookupInstances(ctx, env, app, number)
 	if err != nil {
 		return nil, err
 	}
-	var found *argonv1.Machine
+	var found *catalogv1.Machine
 	for _, m := range instances {
 		if record.HasGuest(m) && (found == nil || m.GetAssignment().GetServerId() == env.ServerID) {
 			found = m
@@ -94,7 +95,7 @@ func runningInstance(ctx context.Context, env *resource.Env, app string, number 
 	return found, nil
 }
 
-func execHere(ctx context.Context, env *resource.Env, m *argonv1.Machine, stream execStream, start *argonv1.ExecInAppRequest_Start) error {
+func execHere(ctx context.Context, env *resource.Env, m *catalogv1.Machine, stream execStream, start *argonv1.ExecInAppRequest_Start) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	input, typed := io.Pipe()

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/panics"
@@ -40,7 +41,7 @@ type logKey struct{ instanceID, serverID string }
 // followInstances streams the logs of current and future instances until ctx is done or the app is
 // removed.
 func followInstances(
-	ctx context.Context, env *resource.Env, req *argonv1.ReadAppLogRequest, instances []*argonv1.Machine,
+	ctx context.Context, env *resource.Env, req *argonv1.ReadAppLogRequest, instances []*catalogv1.Machine,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
 	f := &follower{Env: env, req: proto.CloneOf(req), send: send, reads: map[logKey]bool{}}
@@ -80,7 +81,7 @@ func followInstances(
 }
 
 // startReading reports whether a log needs a new reader, and if so marks it as being read.
-func (f *follower) startReading(m *argonv1.Machine, at string) bool {
+func (f *follower) startReading(m *catalogv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	key := logKey{m.GetMeta().GetId(), at}
@@ -94,7 +95,7 @@ func (f *follower) startReading(m *argonv1.Machine, at string) bool {
 // stopIfMoved reports whether an instance has left the given server or no longer exists. In that
 // case there is no need to retry reading its log from that server, so stopIfMoved marks the log as
 // no longer being read.
-func (f *follower) stopIfMoved(m *argonv1.Machine, at string) bool {
+func (f *follower) stopIfMoved(m *catalogv1.Machine, at string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if now := f.View.State().Machines.Get(m.GetMeta().GetId()); now != nil && logServerID(now) == at {
@@ -106,7 +107,7 @@ func (f *follower) stopIfMoved(m *argonv1.Machine, at string) bool {
 
 // read streams an instance's log from one server. If the server is unreachable, for example during
 // a restart, read resumes where it left off once the server returns.
-func (f *follower) read(ctx context.Context, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest) error {
+func (f *follower) read(ctx context.Context, m *catalogv1.Machine, at string, req *argonv1.ReadAppLogRequest) error {
 	var sendErr error // error from sending to the client
 	reported := false
 	for {

@@ -3,9 +3,7 @@ package apps
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -17,7 +15,7 @@ import (
 
 // joinedGroup returns the messaging group that app is about to join, or "" if the app is not
 // joining a new group.
-func joinedGroup(st *catalog.State, app *argonv1.App) string {
+func joinedGroup(st *catalog.State, app *catalogv1.App) string {
 	group := app.GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
 	before := st.Apps.Get(app.GetMeta().GetId()).GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
 	if group == before || group == app.GetMeta().GetName() {
@@ -27,7 +25,7 @@ func joinedGroup(st *catalog.State, app *argonv1.App) string {
 }
 
 // checkJoinConsent rejects an app that joins a messaging group without its owner's consent.
-func checkJoinConsent(st *catalog.State, app *argonv1.App) error {
+func checkJoinConsent(st *catalog.State, app *catalogv1.App) error {
 	name, group := app.GetMeta().GetName(), joinedGroup(st, app)
 	if group == "" {
 		return nil
@@ -48,7 +46,7 @@ func checkJoinConsent(st *catalog.State, app *argonv1.App) error {
 // checkGroupMembers returns an error if the messaging group that app owns has a member that app
 // does not allow. Even a new app can fail this check. It may reuse the name of a removed app whose
 // group still has members.
-func checkGroupMembers(st *catalog.State, app *argonv1.App) error {
+func checkGroupMembers(st *catalog.State, app *catalogv1.App) error {
 	name, allowed := app.GetMeta().GetName(), app.GetSpec().GetAllowMessaging()
 	for _, member := range allowed {
 		if err := resource.CheckName("app", member); err != nil {
@@ -68,8 +66,8 @@ func checkGroupMembers(st *catalog.State, app *argonv1.App) error {
 
 // holdGroupOwner is called when app joins a messaging group. It adds the record of the group's
 // owner to txn. The transaction then fails if the owner concurrently withdraws its consent.
-func holdGroupOwner(st *catalog.State, app *argonv1.App, txn *catalog.Txn) {
+func holdGroupOwner(st *catalog.State, app *catalogv1.App, txn *catalog.Txn) {
 	if owner, ok := resource.ByName(&st.Apps, joinedGroup(st, app)); ok {
-		txn.Put(proto.CloneOf(owner))
+		txn.Touch(owner)
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -19,7 +19,7 @@ const (
 )
 
 // checkBackupHooks validates an app's backup hooks, and drops an empty message.
-func checkBackupHooks(st *catalog.State, app *argonv1.App) error {
+func checkBackupHooks(st *catalog.State, app *catalogv1.App) error {
 	is, hooks := resourceOf(app), app.GetSpec().GetBackupHooks()
 	switch timeout := hooks.GetTimeout().AsDuration(); {
 	case proto.Size(hooks) == 0:
@@ -47,7 +47,7 @@ func invalidCommand(words []string) bool {
 
 // losingDevices reports whether only outdated instances of an app have host devices. Such an app is no
 // longer reserved for cluster admins, but a new hook would still run with access to the devices.
-func losingDevices(st *catalog.State, app *argonv1.App) bool {
+func losingDevices(st *catalog.State, app *catalogv1.App) bool {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		if tenancy.Reserved(st, m) != "" {
 			return tenancy.Reserved(st, app) == ""

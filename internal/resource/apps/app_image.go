@@ -8,13 +8,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // guardImage makes the transaction conflict with the garbage collection of the app's image.
-func guardImage(st *catalog.State, app *argonv1.App, txn *catalog.Txn) {
+func guardImage(st *catalog.State, app *catalogv1.App, txn *catalog.Txn) {
 	id := app.GetSpec().GetTemplate().GetContainer().GetImageId()
 	had := catalog.RevisionImages(st.Apps.Get(app.GetMeta().GetId()))
 	if i := st.Images.Get(id); i.GetAutomatic() && !slices.Contains(had, id) {
@@ -23,7 +24,7 @@ func guardImage(st *catalog.State, app *argonv1.App, txn *catalog.Txn) {
 }
 
 // imageWarnings reports where an app treats its image differently than Docker would.
-func imageWarnings(st *catalog.State, app *argonv1.App) (warnings []string) {
+func imageWarnings(st *catalog.State, app *catalogv1.App) (warnings []string) {
 	template := app.GetSpec().GetTemplate()
 	warn := func(format string, args ...any) {
 		warnings = append(warnings, "app "+app.GetMeta().GetName()+": "+fmt.Sprintf(format, args...))

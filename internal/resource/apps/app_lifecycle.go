@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -54,7 +55,7 @@ func checkHealth(st *catalog.State, is resource.Object, c *argonv1.Container) er
 		check("start period", h.GetStartPeriod()), check("start interval", h.GetStartInterval()))
 }
 
-func checkUpdateOrder(_ *catalog.State, app *argonv1.App) error {
+func checkUpdateOrder(_ *catalog.State, app *catalogv1.App) error {
 	switch order := app.GetSpec().GetUpdateOrder(); {
 	case !resource.IsKnownEnum(order):
 		return resource.Invalidf("%s: invalid update order %d (want start-first or stop-first)", resourceOf(app), order)
@@ -68,7 +69,7 @@ func checkUpdateOrder(_ *catalog.State, app *argonv1.App) error {
 	return nil
 }
 
-func checkDependencies(st *catalog.State, app *argonv1.App) error {
+func checkDependencies(st *catalog.State, app *catalogv1.App) error {
 	is, list := resourceOf(app), app.GetSpec().GetDependsOn()
 	if len(list) > maxDependencies {
 		return resource.Invalidf("%s: too many dependencies: %d (limit %d)", is, len(list), maxDependencies)
@@ -92,7 +93,7 @@ func checkDependencies(st *catalog.State, app *argonv1.App) error {
 }
 
 // checkAwaitedJobs rejects an app that waits for a service to complete.
-func checkAwaitedJobs(st *catalog.State, app *argonv1.App) error {
+func checkAwaitedJobs(st *catalog.State, app *catalogv1.App) error {
 	for _, d := range app.GetSpec().GetDependsOn() {
 		completes := d.GetCondition() == argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
 		if other, exists := resource.ByName(&st.Apps, d.GetApp()); exists && completes && other.GetSpec().GetJob() == nil {
@@ -110,7 +111,7 @@ func listsApp(list []*argonv1.AppDependency, name string) bool {
 
 // checkVolumeUser returns an error if an app cannot get a volume from its current user, which may
 // be nil. Any number of jobs and one other app can take turns in using a volume.
-func checkVolumeUser(st *catalog.State, app *argonv1.App, volume string, user *argonv1.Machine) error {
+func checkVolumeUser(st *catalog.State, app *catalogv1.App, volume string, user *catalogv1.Machine) error {
 	ownerID := user.GetInstanceOf().GetAppId()
 	if user == nil || ownerID == app.GetMeta().GetId() || appplan.MayShareVolumes(app, st.Apps.Get(ownerID)) {
 		return nil
@@ -121,7 +122,7 @@ func checkVolumeUser(st *catalog.State, app *argonv1.App, volume string, user *a
 
 // checkJobCanRun rejects a new job that should run at once, but whose volume a running service holds. An
 // existing or restored job waits for the volume instead.
-func checkJobCanRun(st *catalog.State, app *argonv1.App) error {
+func checkJobCanRun(st *catalog.State, app *catalogv1.App) error {
 	if job := app.GetSpec().GetJob(); job == nil || job.GetSchedule() != "" {
 		return nil
 	}

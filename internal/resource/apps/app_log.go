@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -70,7 +71,7 @@ func (s Service) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest,
 
 // logSources returns the instances whose logs a request selects. They include the instance that made an
 // update fail, even if a rollback has moved or removed that instance.
-func (s Service) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest) ([]*argonv1.Machine, error) {
+func (s Service) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest) ([]*catalogv1.Machine, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -79,28 +80,28 @@ func (s Service) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest)
 	failed := catalog.Named(&st.Apps, req.GetName()).GetFailedUpdate()
 	number, serverID := failed.GetInstance(), failed.GetServerId()
 	// Servers request logs from each other by instance number, so a current instance takes precedence.
-	current := func(m *argonv1.Machine) bool {
+	current := func(m *catalogv1.Machine) bool {
 		return m.GetInstanceOf().GetNumber() == number && logServerID(m) == serverID
 	}
 	if serverID == "" || cmp.Or(req.GetInstance(), number) != number || slices.ContainsFunc(instances, current) {
 		return instances, err
 	}
-	former := &argonv1.Machine{
+	former := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: failed.GetInstanceId()}, InstanceOf: &argonv1.InstanceOf{Number: number},
-		Assignment: &argonv1.Assignment{LastServerId: serverID},
+		Assignment: &catalogv1.Assignment{LastServerId: serverID},
 	}
 	switch {
 	case !resource.IsForwarded(ctx):
 		return append(instances, former), nil
 	case serverID == s.Env.ServerID:
-		return []*argonv1.Machine{former}, nil
+		return []*catalogv1.Machine{former}, nil
 	}
 	return instances, err
 }
 
 // lookupInstances returns an app's instances, or only the one with the given number if it is not
 // zero.
-func lookupInstances(ctx context.Context, env *resource.Env, app string, number uint32) ([]*argonv1.Machine, error) {
+func lookupInstances(ctx context.Context, env *resource.Env, app string, number uint32) ([]*catalogv1.Machine, error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
@@ -108,8 +109,8 @@ func lookupInstances(ctx context.Context, env *resource.Env, app string, number 
 	return findInstances(st, app, number)
 }
 
-func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Machine, error) {
-	var copies []*argonv1.Machine
+func findInstances(st *catalog.State, app string, number uint32) ([]*catalogv1.Machine, error) {
+	var copies []*catalogv1.Machine
 	if g, ok := resource.ByName(&st.Apps, app); ok {
 		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
 	} else {
@@ -123,7 +124,7 @@ func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Mac
 		}
 	}
 	if number != 0 {
-		copies = slices.DeleteFunc(copies, func(m *argonv1.Machine) bool { return m.GetInstanceOf().GetNumber() != number })
+		copies = slices.DeleteFunc(copies, func(m *catalogv1.Machine) bool { return m.GetInstanceOf().GetNumber() != number })
 		if len(copies) == 0 {
 			return nil, resource.Errorf(resource.ReasonNotFound, "%s has no instance %d", resource.Object{Kind: "app", Name: app}, number).
 				Suggest(resource.Remedy(resource.ActionShow, "app", app))
@@ -134,7 +135,7 @@ func findInstances(st *catalog.State, app string, number uint32) ([]*argonv1.Mac
 
 // instanceLogRequest returns the request for one instance's log. If req has a start time for that
 // instance in InstanceSince, the log is read from that time.
-func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *argonv1.ReadAppLogRequest {
+func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *catalogv1.Machine) *argonv1.ReadAppLogRequest {
 	one := proto.CloneOf(req)
 	if since := one.GetInstanceSince()[m.GetInstanceOf().GetNumber()]; since != nil {
 		one.Since = since
@@ -145,7 +146,7 @@ func instanceLogRequest(req *argonv1.ReadAppLogRequest, m *argonv1.Machine) *arg
 
 // logServerID returns the server that has the most recent part of an instance's log, or "" if the
 // instance has never run.
-func logServerID(m *argonv1.Machine) string {
+func logServerID(m *catalogv1.Machine) string {
 	return cmp.Or(m.GetAssignment().GetServerId(), m.GetAssignment().GetLastServerId())
 }
 
@@ -154,14 +155,14 @@ type logUnavailableError string
 
 func (n logUnavailableError) Error() string { return string(n) }
 
-func (n logUnavailableError) response(m *argonv1.Machine) *argonv1.ReadAppLogResponse {
+func (n logUnavailableError) response(m *catalogv1.Machine) *argonv1.ReadAppLogResponse {
 	return &argonv1.ReadAppLogResponse{Instance: m.GetInstanceOf().GetNumber(), Missing: string(n)}
 }
 
 // readInstanceLog reads an instance's log from the server with the given ID. It returns a
 // logUnavailableError if that server cannot provide the log.
 func readInstanceLog(
-	ctx context.Context, env *resource.Env, m *argonv1.Machine, at string, req *argonv1.ReadAppLogRequest,
+	ctx context.Context, env *resource.Env, m *catalogv1.Machine, at string, req *argonv1.ReadAppLogRequest,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
 	st := env.View.State()
@@ -198,7 +199,7 @@ func readInstanceLog(
 }
 
 func readLocalInstanceLog(
-	ctx context.Context, env *resource.Env, m *argonv1.Machine, req *argonv1.ReadAppLogRequest,
+	ctx context.Context, env *resource.Env, m *catalogv1.Machine, req *argonv1.ReadAppLogRequest,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
 	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}

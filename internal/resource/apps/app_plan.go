@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -38,22 +39,22 @@ const (
 // Validate returns an error if an app's spec is invalid or refers to a missing object. Every stored app
 // passes, because Validate omits the conditions that hold only when a spec is written, such as free
 // capacity. It performs no I/O and modifies neither argument.
-func Validate(st *catalog.State, app *argonv1.App) error {
+func Validate(st *catalog.State, app *catalogv1.App) error {
 	return resolveSpec(st.InProjectOf(app), proto.CloneOf(app))
 }
 
 // planApp fills in the defaults of an app's spec, validates it, and checks that an instance could start.
-func planApp(st *catalog.State, app *argonv1.App) error {
+func planApp(st *catalog.State, app *catalogv1.App) error {
 	return runSteps(st, app, planSpec, checkAppFits)
 }
 
 // planSpec is like planApp, but does not require free capacity.
-func planSpec(st *catalog.State, app *argonv1.App) error {
+func planSpec(st *catalog.State, app *catalogv1.App) error {
 	return runSteps(st, app, checkAwaitedJobs, resolveSpec, checkVolumesAvailable, checkRemovedInstances)
 }
 
 // resolveSpec fills in the defaults of an app's spec and validates it.
-func resolveSpec(st *catalog.State, app *argonv1.App) error {
+func resolveSpec(st *catalog.State, app *catalogv1.App) error {
 	if app.Spec == nil {
 		app.Spec = &argonv1.AppSpec{}
 	}
@@ -69,7 +70,7 @@ func resolveSpec(st *catalog.State, app *argonv1.App) error {
 		resolveAppNetworks, checkAppVolumes, CheckAppContainer, resolveAppSecrets, checkAppShares)
 }
 
-func runSteps(st *catalog.State, app *argonv1.App, steps ...func(*catalog.State, *argonv1.App) error) error {
+func runSteps(st *catalog.State, app *catalogv1.App, steps ...func(*catalog.State, *catalogv1.App) error) error {
 	for _, step := range steps {
 		if err := step(st, app); err != nil {
 			return asAppError(app, err)
@@ -80,7 +81,7 @@ func runSteps(st *catalog.State, app *argonv1.App, steps ...func(*catalog.State,
 
 // asAppError rewords an error from the validation code that apps share with machines, so that the
 // error names the app or the share.
-func asAppError(app *argonv1.App, err error) error {
+func asAppError(app *catalogv1.App, err error) error {
 	var coded *resource.Error
 	if !errors.As(err, &coded) {
 		return err
@@ -90,7 +91,7 @@ func asAppError(app *argonv1.App, err error) error {
 	return resource.WithMessage(coded, strings.Replace(message, "app "+is.Name, is.String(), 1))
 }
 
-func resolveAppImage(st *catalog.State, app *argonv1.App) error {
+func resolveAppImage(st *catalog.State, app *catalogv1.App) error {
 	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if c.GetBus() || record.IsShare(app) || c.GetServerMount() != nil {
 		return nil
@@ -98,7 +99,7 @@ func resolveAppImage(st *catalog.State, app *argonv1.App) error {
 	if c.GetImageId() == "" {
 		return resource.Invalidf("%s: an image is required", is)
 	}
-	i, _ := st.Resolve(catalog.KindImage, c.GetImageId()).(*argonv1.Image)
+	i, _ := st.Resolve(catalog.KindImage, c.GetImageId()).(*catalogv1.Image)
 	switch {
 	case i == nil:
 		return resource.NotFound("image", c.GetImageId())
@@ -121,7 +122,7 @@ func resolveAppImage(st *catalog.State, app *argonv1.App) error {
 	return nil
 }
 
-func checkInstanceSettings(_ *catalog.State, app *argonv1.App) error {
+func checkInstanceSettings(_ *catalog.State, app *catalogv1.App) error {
 	s, name := app.GetSpec(), app.GetMeta().GetName()
 	c := s.GetTemplate()
 	c.MemoryBytes = cmp.Or(c.GetMemoryBytes(), defaultInstanceMemory)
@@ -160,7 +161,7 @@ func checkInstanceSettings(_ *catalog.State, app *argonv1.App) error {
 	return machines.CheckLimits(name, machines.MaxCPUs, c.GetLimits())
 }
 
-func checkJob(app *argonv1.App) error {
+func checkJob(app *catalogv1.App) error {
 	j, name := app.GetSpec().GetJob(), app.GetMeta().GetName()
 	if j == nil {
 		return nil
@@ -184,7 +185,7 @@ func checkJob(app *argonv1.App) error {
 	return nil
 }
 
-func resolveAppNetworks(st *catalog.State, app *argonv1.App) error {
+func resolveAppNetworks(st *catalog.State, app *catalogv1.App) error {
 	c, name := app.GetSpec().GetTemplate(), app.GetMeta().GetName()
 	is := resource.Object{Kind: "app", Name: name}
 	if c.GetContainer().GetBus() {
@@ -221,7 +222,7 @@ func resolveAppNetworks(st *catalog.State, app *argonv1.App) error {
 	return cmp.Or(checkHostGateway(st, app), networks.CheckTemplateNICs(st, app))
 }
 
-func checkAppVolumes(_ *catalog.State, app *argonv1.App) error {
+func checkAppVolumes(_ *catalog.State, app *catalogv1.App) error {
 	s, is := app.GetSpec(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if err := machines.CheckMounts(is, s.GetVolumes()); err != nil {
 		return err
@@ -237,7 +238,7 @@ func checkAppVolumes(_ *catalog.State, app *argonv1.App) error {
 
 // checkVolumesAvailable returns an error if the first instance could not create or mount a volume. The
 // controller reports the conflicts of other instances.
-func checkVolumesAvailable(st *catalog.State, app *argonv1.App) error {
+func checkVolumesAvailable(st *catalog.State, app *catalogv1.App) error {
 	is := resourceOf(app)
 	for _, v := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
 		if err := checkNotReserved(st, app, appplan.VolumeName(v, 1)); err != nil {
@@ -259,7 +260,7 @@ func checkVolumesAvailable(st *catalog.State, app *argonv1.App) error {
 	return volumes.CheckTrustedVolumes(st, app)
 }
 
-func CheckAppContainer(st *catalog.State, app *argonv1.App) error {
+func CheckAppContainer(st *catalog.State, app *catalogv1.App) error {
 	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if err := cmp.Or(machines.CheckEnvironment(is, c), checkContainerLimits(is, c), checkRunOptions(is, app.GetSpec())); err != nil {
 		return err
@@ -268,7 +269,7 @@ func CheckAppContainer(st *catalog.State, app *argonv1.App) error {
 }
 
 // checkAppFits returns an error if no server could currently run an instance of the app.
-func checkAppFits(st *catalog.State, app *argonv1.App) error {
+func checkAppFits(st *catalog.State, app *catalogv1.App) error {
 	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING ||
 		len(appplan.Slots(st, app)) == 0 && !app.GetSpec().GetEverywhere() {
 		return nil
@@ -279,7 +280,7 @@ func checkAppFits(st *catalog.State, app *argonv1.App) error {
 	}
 	next := st.Clone()
 	next.Apps.Put(app.GetMeta().GetId(), app)
-	one := &argonv1.Machine{
+	one := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "new", Project: st.Project()}, Kind: record.KindContainer,
 		Spec: app.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId()},
 	}

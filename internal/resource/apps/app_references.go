@@ -1,32 +1,36 @@
 package apps
 
 import (
+	"context"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // guardReferences makes a transaction that writes an app conflict with concurrent changes that would
 // invalidate the app's spec.
-func guardReferences(st *catalog.State, app *argonv1.App, txn *catalog.Txn) {
-	if !proto.Equal(app.GetSpec(), st.Apps.Get(app.GetMeta().GetId()).GetSpec()) {
+func guardReferences(_ context.Context, w standard.Write, old, app *catalogv1.App) error {
+	st, txn := w.State, w.Txn
+	if !proto.Equal(app.GetSpec(), old.GetSpec()) {
 		txn.Serialize(st.Revision) // Nothing claims the ports and the addresses of an app.
 	}
 	holdGroupOwner(st, app, txn)
 	guardImage(st, app, txn)
 	machines.GuardSecrets(st, app.GetSpec().GetTemplate(), txn)
 	machines.GuardShares(st, app.GetSpec().GetTemplate(), txn)
+	return nil
 }
 
 // checkNotReserved rejects a new mount of a volume that another app reserves. The volume need not exist yet.
-func checkNotReserved(st *catalog.State, app *argonv1.App, volume string) error {
+func checkNotReserved(st *catalog.State, app *catalogv1.App, volume string) error {
 	if appplan.Reserves(st, st.Apps.Get(app.GetMeta().GetId()), volume) {
 		return nil
 	}
@@ -39,7 +43,7 @@ func checkNotReserved(st *catalog.State, app *argonv1.App, volume string) error 
 
 // checkRemovedInstances rejects a spec that removes an instance to which a floating IP refers. The floating
 // IP would not apply to a later instance with the same name.
-func checkRemovedInstances(st *catalog.State, app *argonv1.App) error {
+func checkRemovedInstances(st *catalog.State, app *catalogv1.App) error {
 	old := st.Apps.Get(app.GetMeta().GetId())
 	sameKind := (old.GetSpec().GetJob() == nil) == (app.GetSpec().GetJob() == nil)
 	removed := map[uint32]bool{}

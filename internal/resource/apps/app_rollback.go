@@ -1,23 +1,26 @@
 package apps
 
 import (
+	"context"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // KeepPortsIfTaken gives app, the result of an automatic rollback, the app's current ports if another workload has
 // taken a former one, as when two apps have swapped their ports. It reports whether it has done so.
-func KeepPortsIfTaken(st *catalog.State, app *argonv1.App) bool {
+func KeepPortsIfTaken(st *catalog.State, app *catalogv1.App) bool {
 	st = st.InProjectOf(app)
 	taken := slices.ContainsFunc(app.GetSpec().GetTemplate().GetPorts(), func(p *argonv1.PublishedPort) bool {
 		return machines.OtherPublisher(st, app.GetMeta().GetName(), p) != ""
@@ -31,7 +34,7 @@ func KeepPortsIfTaken(st *catalog.State, app *argonv1.App) bool {
 // PlanAutomaticRollback validates and admits the app record that results from an automatic rollback. It
 // returns the records to write in one serialized transaction: app, and the records that must not change meanwhile.
 // It performs no I/O, but may modify app.
-func PlanAutomaticRollback(st *catalog.State, app *argonv1.App) (records []proto.Message, err error) {
+func PlanAutomaticRollback(st *catalog.State, app *catalogv1.App) (records []proto.Message, err error) {
 	st = st.InProjectOf(app)
 	current := st.Apps.Get(app.GetMeta().GetId())
 	if err := runSteps(st, proto.CloneOf(app), planSpec, checkVolumesRemain); err != nil {
@@ -43,8 +46,11 @@ func PlanAutomaticRollback(st *catalog.State, app *argonv1.App) (records []proto
 	asMember := proto.CloneOf(app)
 	asMember.Restricted = true
 	app.RequiredGrants = tenancy.RequiredGrants(st, current, asMember, false)
-	txn := new(catalog.Store).TxnOn(st).Put(asMember)
-	guardReferences(st, app, txn)
+	txn := new(catalog.Store).TxnOn(st)
+	if err := (standard.Write{State: st, Txn: txn}).Put(context.Background(), Kind(), current, asMember); err != nil {
+		return nil, err
+	}
+	app.Meta = asMember.GetMeta()
 	if err := resource.AdmitAutomatic(st, txn, asMember); err != nil {
 		return nil, err
 	}
@@ -60,7 +66,7 @@ func PlanAutomaticRollback(st *catalog.State, app *argonv1.App) (records []proto
 
 // rollBackTo returns an app to a previous spec at a user's request. The app keeps the latest versions of its
 // secrets, unless those versions may be the reason for the rollback.
-func rollBackTo(st *catalog.State, app *argonv1.App, previous *argonv1.AppSpec, now *timestamppb.Timestamp) error {
+func rollBackTo(st *catalog.State, app *catalogv1.App, previous *argonv1.AppSpec, now *timestamppb.Timestamp) error {
 	old := app.GetSpec()
 	app.Spec = appplan.RolledBack(old, previous)
 	if err := runSteps(st, app, planApp, checkVolumesRemain); err != nil {
@@ -93,7 +99,7 @@ func withSecretVersions(st *catalog.State, spec, other *argonv1.AppSpec) *argonv
 }
 
 // checkVolumesRemain rejects a rollback that would mount a new, empty volume in place of a removed or renamed one.
-func checkVolumesRemain(st *catalog.State, app *argonv1.App) error {
+func checkVolumesRemain(st *catalog.State, app *catalogv1.App) error {
 	mounted := st.Apps.Get(app.GetMeta().GetId()).GetSpec().GetVolumes()
 	for _, v := range app.GetSpec().GetVolumes() {
 		if appplan.IndexOfVolume(mounted, v) < 0 && !volumeExists(st, app, v) {
@@ -104,7 +110,7 @@ func checkVolumesRemain(st *catalog.State, app *argonv1.App) error {
 	return nil
 }
 
-func volumeExists(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolume) bool {
+func volumeExists(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVolume) bool {
 	for _, v := range appplan.MountedVolumes(st, app, mount) {
 		if !v.GetRemoving() {
 			return true

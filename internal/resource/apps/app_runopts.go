@@ -16,6 +16,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/filetree"
@@ -268,7 +269,7 @@ func checkHostEntry(h *argonv1.HostEntry) error {
 }
 
 // checkHostGateway rejects host-gateway if the server is not a gateway in any of the app's networks.
-func checkHostGateway(st *catalog.State, app *argonv1.App) error {
+func checkHostGateway(st *catalog.State, app *catalogv1.App) error {
 	s := app.GetSpec().GetTemplate()
 	used := slices.ContainsFunc(s.GetContainer().GetExtraHosts(), func(h *argonv1.HostEntry) bool {
 		return h.GetAddress() == runopts.HostGateway

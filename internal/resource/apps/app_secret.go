@@ -1,7 +1,7 @@
 package apps
 
 import (
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/signals"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -10,7 +10,7 @@ import (
 
 // resolveAppSecrets validates the reload signal and points the app at the latest version of each
 // secret that it uses.
-func resolveAppSecrets(st *catalog.State, app *argonv1.App) error {
+func resolveAppSecrets(st *catalog.State, app *catalogv1.App) error {
 	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if _, err := signals.Number(c.GetReloadSignal()); err != nil {
 		return resource.Invalidf("%s: %v (want a signal such as SIGHUP)", is, err)

@@ -3,6 +3,7 @@ package apps
 import (
 	"path"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -14,12 +15,12 @@ import (
 // package shares may write its spec.
 
 // resourceOf returns the kind and the name by which users know an app record.
-func resourceOf(app *argonv1.App) resource.Object {
+func resourceOf(app *catalogv1.App) resource.Object {
 	return resource.Object{Kind: record.AppNoun(app), Name: app.GetMeta().GetName()}
 }
 
 // checkNotShare returns an error if an app record belongs to a share.
-func checkNotShare(app *argonv1.App) error {
+func checkNotShare(app *catalogv1.App) error {
 	if !record.IsShare(app) {
 		return nil
 	}
@@ -40,7 +41,7 @@ func checkNotFileServer(name string, s *argonv1.AppSpec) error {
 }
 
 // checkAppShares validates the shares that an app mounts.
-func checkAppShares(st *catalog.State, app *argonv1.App) error {
+func checkAppShares(st *catalog.State, app *catalogv1.App) error {
 	s := app.GetSpec().GetTemplate()
 	var taken []string
 	for _, v := range app.GetSpec().GetVolumes() {
@@ -56,20 +57,9 @@ func checkAppShares(st *catalog.State, app *argonv1.App) error {
 }
 
 // checkNotServerMount returns an error if an app holds a server's mount.
-func checkNotServerMount(app *argonv1.App) error {
+func checkNotServerMount(app *catalogv1.App) error {
 	if record.ServerMount(app.GetSpec().GetTemplate()) == nil {
 		return nil
 	}
 	return resource.Errorf(resource.ReasonUnsuitable, "%s holds a server's mount of a share, and cannot be changed", resourceOf(app))
-}
-
-// checkSubvolumeDeletion returns an error if the subvolume of a removed share could not be deleted.
-func checkSubvolumeDeletion(app *argonv1.App) error {
-	v := app.GetSubvolume()
-	if v.GetProblem() == "" || v.GetReleased() {
-		return nil
-	}
-	return resource.Errorf(resource.ReasonInterrupted,
-		"%s remains until its files are deleted from store %s or abandoned: %s",
-		resourceOf(app), v.GetStore(), v.GetProblem())
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -19,7 +20,7 @@ import (
 
 const minUpdateDeadline, maxUpdateDeadline = time.Second, 7 * 24 * time.Hour
 
-func checkUpdatePolicy(_ *catalog.State, app *argonv1.App) error {
+func checkUpdatePolicy(_ *catalog.State, app *catalogv1.App) error {
 	s, is := app.GetSpec(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	deadline := appplan.UpdateDeadline(s)
 	switch {
@@ -36,7 +37,7 @@ func checkUpdatePolicy(_ *catalog.State, app *argonv1.App) error {
 
 // checkVolumeChanges rejects a spec that changes an immutable property of an existing volume. An
 // app update can only grow a volume and change its replica count.
-func checkVolumeChanges(st *catalog.State, app *argonv1.App, spec *argonv1.AppSpec) error {
+func checkVolumeChanges(st *catalog.State, app *catalogv1.App, spec *argonv1.AppSpec) error {
 	for _, want := range appplan.DistinctVolumes(spec.GetVolumes()) {
 		i := appplan.IndexOfVolume(app.GetSpec().GetVolumes(), want)
 		if i < 0 {
@@ -58,7 +59,7 @@ func checkVolumeChanges(st *catalog.State, app *argonv1.App, spec *argonv1.AppSp
 // checkVolumeChange returns an error if a change to an app's spec cannot be applied to the existing
 // volume v. The "old" argument is the volume's current entry in the spec, and "want" is the
 // requested entry.
-func checkVolumeChange(st *catalog.State, v *argonv1.Volume, old, want *argonv1.AppVolume) error {
+func checkVolumeChange(st *catalog.State, v *catalogv1.Volume, old, want *argonv1.AppVolume) error {
 	is, size := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, want.GetSizeBytes()
 	fileSystem := want.GetFileSystem()
 	switch {

@@ -3,14 +3,14 @@ package apps
 import (
 	"context"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // appLosses lists the data that is lost when an app is removed. Its volumes are kept.
-func appLosses(ctx context.Context, env *resource.Env, st *catalog.State, app *argonv1.App) (losses []string) {
+func appLosses(ctx context.Context, env *resource.Env, st *catalog.State, app *catalogv1.App) (losses []string) {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		losses = append(losses, volumes.MachineLosses(st, m)...)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/backup/repo"
@@ -64,7 +65,7 @@ func (s Data) ReadSnapshot(_ context.Context, req *peerv1.ReadSnapshotRequest) (
 }
 
 // withSource calls use with the blob from which a volume is being restored.
-func (s Data) withSource(ctx context.Context, v *argonv1.Volume, use func(context.Context, *repo.Blob) error) error {
+func (s Data) withSource(ctx context.Context, v *catalogv1.Volume, use func(context.Context, *repo.Blob) error) error {
 	t := catalog.Named(&s.Env.View.State().BackupTargets, v.GetRestore().GetTarget())
 	if t == nil {
 		return resource.Errorf(resource.ReasonNotFound, "the volume is not being restored from a known backup target")
@@ -113,7 +114,7 @@ type RestoreSource struct {
 }
 
 // Map returns a bitmap of the chunks that have data in a range of at most MapWindow bytes.
-func (s RestoreSource) Map(ctx context.Context, v *argonv1.Volume, off, length int64) (bits []byte, err error) {
+func (s RestoreSource) Map(ctx context.Context, v *catalogv1.Volume, off, length int64) (bits []byte, err error) {
 	err = s.call(ctx, v, func(ctx context.Context, blob *repo.Blob) (err error) {
 		bits, err = blob.Map(ctx, off, length)
 		return err
@@ -129,7 +130,7 @@ func (s RestoreSource) Map(ctx context.Context, v *argonv1.Volume, off, length i
 
 // ReadChunk fills p with the chunk at off. If the chunk is missing or corrupt, the error matches
 // volume.ErrDamaged.
-func (s RestoreSource) ReadChunk(ctx context.Context, v *argonv1.Volume, p []byte, off int64) error {
+func (s RestoreSource) ReadChunk(ctx context.Context, v *catalogv1.Volume, p []byte, off int64) error {
 	return s.call(ctx, v, func(ctx context.Context, blob *repo.Blob) error {
 		return blob.ReadChunk(ctx, p, off)
 	}, func(ctx context.Context, voter DataSource) error {
@@ -142,7 +143,7 @@ func (s RestoreSource) ReadChunk(ctx context.Context, v *argonv1.Volume, p []byt
 }
 
 func (s RestoreSource) call(
-	ctx context.Context, v *argonv1.Volume, local func(context.Context, *repo.Blob) error,
+	ctx context.Context, v *catalogv1.Volume, local func(context.Context, *repo.Blob) error,
 	remote func(context.Context, DataSource) error,
 ) (err error) {
 	env := s.Env()

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
@@ -25,7 +26,7 @@ func TestContainerLimitRanges(t *testing.T) {
 		{0, 1<<32 - 1, false},
 	} {
 		spec := &argonv1.MachineSpec{Container: &argonv1.Container{WritableLayerBytes: c.layer, PidsLimit: c.pids}}
-		if err := apps.CheckAppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+		if err := apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
 			t.Errorf("layer %d, pids %d: got %v, want valid=%t", c.layer, c.pids, err, c.valid)
 		}
 	}
@@ -47,7 +48,7 @@ func TestContainerCapabilities(t *testing.T) {
 		{"ALL", nil, false},
 	} {
 		spec := &argonv1.MachineSpec{Shares: c.shares, Container: &argonv1.Container{Capabilities: strings.Fields(c.added)}}
-		if err := apps.CheckAppContainer(nil, &argonv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+		if err := apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
 			t.Errorf("%s with shares %v: got %v, want valid=%t", c.added, c.shares, err, c.valid)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -54,7 +55,7 @@ func (s Service) ShowBalance(ctx context.Context, req *argonv1.ShowBalanceReques
 	automatic, requested := balance.NewHolds(st, now), balance.NewHolds(withRebalanceRequested(st, now), now)
 	first := balance.Options{Replicas: true, Stays: automatic.Reason}
 	if !balance.Enabled(st) {
-		first = balance.Options{Stays: func(*argonv1.Machine) string { return skipDisabled }}
+		first = balance.Options{Stays: func(*catalogv1.Machine) string { return skipDisabled }}
 	}
 	moves, scores := balance.Forecast(ledger, maxListedMoves, first,
 		balance.Options{Replicas: true, Stays: requested.Reason}, balance.Options{})

@@ -225,7 +225,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	}
 	resource.CountWorkloads(res, st, st.Machines.Values())
 	res.Shutdown = clustershutdown.Progress(st)
-	res.Stores = resource.SortedRecords(&st.Stores)
+	res.Stores = resource.MapViews(st, resource.SortedRecords(&st.Stores), stores.View)
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
 		health, _ := apiview.VolumeHealth(st, v)

@@ -18,7 +18,7 @@ func TestConsoleSettingsAreValidated(t *testing.T) {
 	st := catalog.NewState()
 	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100", AcmeDirectory: directory}}
 	st.FloatingIPs.Put("f", &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "f", Name: "web"}, Spec: &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.7"}}})
-	st.Machines.Put("m", &argonv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "web"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080}}}})
+	st.Machines.Put("m", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "web"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080}}}})
 	for i, c := range []struct {
 		err  error
 		want string

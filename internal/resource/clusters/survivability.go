@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -96,7 +97,7 @@ func (t *tolerance) addQuorum(voters []string, noun string) {
 	t.lower(up-quorum, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_QUORUM, "%d of %d %s up, %d needed", up, all, noun, quorum)
 }
 
-func (t *tolerance) addVolume(v *argonv1.Volume) {
+func (t *tolerance) addVolume(v *catalogv1.Volume) {
 	if v.GetRemoving() || !driver.Of(v).Replication || v.GetEpoch() == 0 && !record.AnyInSync(v) {
 		return
 	}
@@ -113,7 +114,7 @@ func (t *tolerance) addVolume(v *argonv1.Volume) {
 
 // addStore adds the monitors and the replicas of the deployed Ceph store. It assumes that any set of
 // servers shares some placement group.
-func (t *tolerance) addStore(s *argonv1.Store) {
+func (t *tolerance) addStore(s *catalogv1.Store) {
 	d, name := s.GetDeployment(), s.GetMeta().GetName()
 	var monitors []string
 	for _, m := range d.GetMonitors() {
@@ -137,7 +138,7 @@ func (t *tolerance) addStore(s *argonv1.Store) {
 		"store %s has %d of %d replicas, %d needed", name, max(0, replicas-len(failed)), replicas, replicas-spare)
 }
 
-func (t *tolerance) addImage(i *argonv1.Image) {
+func (t *tolerance) addImage(i *catalogv1.Image) {
 	if i.GetRemoving() {
 		return
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -32,13 +33,13 @@ func TestSurvivability(t *testing.T) {
 			resourcetest.PutVolume(st, "v", "a", "b").Replicas[1].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
 		}, "0 replicas []"},
 		"a single copy of an image": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
-			st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
+			st.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
 		}, "0 replicas []"},
 		"a Ceph store":                  {func(st *catalog.State, _ *argonv1.SpareCapacity) { putStore(st, 3) }, "1 quorum []"},
 		"a Ceph store with one replica": {func(st *catalog.State, _ *argonv1.SpareCapacity) { putStore(st, 1) }, "0 replicas []"},
 		"a failed OSD": {func(st *catalog.State, _ *argonv1.SpareCapacity) {
 			s := putStore(st, 3)
-			s.Deployment.Disks[2].Up, s.Status = false, &argonv1.StoreStatus{RedundancyReduced: true}
+			s.Deployment.Disks[2].Up, s.Status = false, &catalogv1.StoreStatus{RedundancyReduced: true}
 		}, "0 replicas []"},
 		"no spare capacity": {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers = 0 }, "0 capacity []"},
 		"unknown capacity":  {func(_ *catalog.State, r *argonv1.SpareCapacity) { r.Servers, r.MoreUnknown = 0, true }, "0 unknown []"},
@@ -63,13 +64,13 @@ func TestSurvivability(t *testing.T) {
 }
 
 // putStore adds a deployed store with a monitor and an OSD on every server.
-func putStore(st *catalog.State, replicas uint32) *argonv1.Store {
+func putStore(st *catalog.State, replicas uint32) *catalogv1.Store {
 	d := &argonv1.CephDeployment{Created: true, Replicas: replicas}
 	for id := range st.Servers.All() {
 		d.Monitors = append(d.Monitors, &argonv1.CephMonitor{ServerId: id})
 		d.Disks = append(d.Disks, &argonv1.CephDisk{ServerId: id, Phase: cephrecord.OSDActive, Up: true})
 	}
-	s := &argonv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}, Deployment: d}
+	s := &catalogv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}, Deployment: d}
 	st.Stores.Put("big", s)
 	return s
 }

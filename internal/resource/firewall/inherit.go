@@ -22,7 +22,7 @@ import (
 type Successors map[string]string
 
 // AddAddresses makes a machine the successor of the addresses of its original, which may be nil.
-func (s Successors) AddAddresses(original *argonv1.Machine, id string) {
+func (s Successors) AddAddresses(original *catalogv1.Machine, id string) {
 	for _, nic := range original.GetSpec().GetNetworks() {
 		for _, address := range nic.GetAddresses() {
 			s[address] = id
@@ -90,7 +90,7 @@ func (s Successors) InheritRules(ctx context.Context, w standard.Write, networkI
 
 // InheritDenyRules adds a clone to the deny rules that select its source by name or by address. The clone must be
 // in the transaction.
-func InheritDenyRules(ctx context.Context, w standard.Write, source, clone *argonv1.Machine) error {
+func InheritDenyRules(ctx context.Context, w standard.Write, source, clone *catalogv1.Machine) error {
 	w.State, _ = w.Txn.Preview(w.State)
 	s := Successors{source.GetMeta().GetId(): clone.GetMeta().GetId()}
 	s.AddAddresses(source, clone.GetMeta().GetId())

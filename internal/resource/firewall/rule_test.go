@@ -14,7 +14,7 @@ import (
 
 func TestErrorNamesApp(t *testing.T) {
 	st := resourcetest.NewState("a")
-	st.Apps.Put("G", &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "api"}})
+	st.Apps.Put("G", &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "api"}})
 	r := &catalogv1.FirewallRule{Spec: &argonv1.FirewallRuleSpec{To: []*argonv1.FirewallPeer{record.MachinePeer("api")}}}
 	err := checkNamesNoApp(t.Context(), standard.Write{State: st.Relink()}, nil, r)
 	resourcetest.WantError(t, err, connect.CodeInvalidArgument, "write label:app=api")

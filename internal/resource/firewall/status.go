@@ -30,7 +30,7 @@ func show(st *catalog.State, _ authz.Rights, r *catalogv1.FirewallRule, out *arg
 	if len(v.GetMachines()) == 0 {
 		v.InactiveReasons = append(v.InactiveReasons, "it applies to no machine in the network")
 	}
-	if !slices.ContainsFunc(in, func(m *argonv1.Machine) bool { return record.MatchesPeers(others, m) }) && len(others) > 0 {
+	if !slices.ContainsFunc(in, func(m *catalogv1.Machine) bool { return record.MatchesPeers(others, m) }) && len(others) > 0 {
 		if outside := record.PeerSubnets(others...); len(outside) == 0 {
 			v.InactiveReasons = append(v.InactiveReasons,
 				"no machine in the network matches "+strings.Join(formatPeers(st, r, others), ", "))

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image"
@@ -19,7 +20,7 @@ import (
 
 // Copy reads an image from a random server that has it, so that a retry can avoid a corrupt copy.
 // It verifies the checksum only after it has written all data.
-func Copy(ctx context.Context, env *resource.Env, i *argonv1.Image, to io.Writer) error {
+func Copy(ctx context.Context, env *resource.Env, i *catalogv1.Image, to io.Writer) error {
 	copies := slices.DeleteFunc(slices.Clone(i.GetCopies()), func(c *argonv1.ImageCopy) bool {
 		return !c.GetReady() || !placement.Alive(env.View.State(), c.GetServerId())
 	})

@@ -11,8 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -20,8 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/volumes"
-	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 var SHA256Pattern = regexp.MustCompile(`^[0-9a-fA-F]{64}$`)
@@ -108,7 +105,8 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "image", id, record.GetMeta().GetName(), "image-imported",
 		"imported from "+record.GetSource())
 	return stream.Send(&argonv1.ImportImageResponse{
-		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(), Image: record,
+		Phase: "done", DoneBytes: record.GetSizeBytes(), TotalBytes: record.GetSizeBytes(),
+		Image: View(s.Env.CachedState(ctx), record),
 	})
 }
 
@@ -170,7 +168,7 @@ func RecordImage(ctx context.Context, env *resource.Env, id string, header *argo
 		if name != header.GetName() && !header.GetAutomatic() {
 			return resource.AlreadyExists("image", header.GetName())
 		}
-		i := &argonv1.Image{
+		i := &catalogv1.Image{
 			Meta:          &argonv1.Meta{Id: id, Project: st.Project(), Name: name},
 			SizeBytes:     uint64(staged.Size),
 			Sha256:        staged.SHA256,
@@ -208,100 +206,9 @@ func MachineHints(h image.Hints) *argonv1.MachineHints {
 	return &argonv1.MachineHints{Cpus: uint32(h.CPUs), MemoryBytes: uint64(h.MemoryBytes), Firmware: firmware, Networks: uint32(h.Networks)}
 }
 
-func (s Service) ListImages(ctx context.Context, req *argonv1.ListImagesRequest) (*argonv1.ListImagesResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	server, err := resource.ServerID(st, req.GetServer())
-	if err != nil {
-		return nil, err
-	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Images, req.GetNamePrefix()), func(i *argonv1.Image) bool {
-		return server == "" || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == server })
-	})
-	for n, i := range list {
-		list[n] = RedactSource(i)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.ListImagesResponse{Images: list, NextPageToken: next}, nil
-}
-
-func (s Service) GetImage(ctx context.Context, req *argonv1.GetImageRequest) (*argonv1.GetImageResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	i, ok := resource.ByName(&st.Images, req.GetName())
-	if !ok {
-		return nil, resource.NotFound("image", req.GetName())
-	}
-	return &argonv1.GetImageResponse{Image: RedactSource(i)}, nil
-}
-
-// RedactSource hides any credentials in the source URL of an image record.
-func RedactSource(i *argonv1.Image) *argonv1.Image {
-	if source := fetch.Redact(i.GetSource()); source != i.GetSource() {
-		i = proto.CloneOf(i)
-		i.Source = source
-	}
-	return i
-}
-
-// RemoveImage deletes an image's record, after which the servers delete their copies. It fails
-// while volumes are based on the image, unless the request asks to flatten them first.
-func (s Service) RemoveImage(ctx context.Context, req *argonv1.RemoveImageRequest) (*argonv1.RemoveImageResponse, error) {
-	name := req.GetName()
-	res := &argonv1.RemoveImageResponse{}
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		i, ok := resource.ByName(&st.Images, name)
-		if !ok {
-			return resource.NotFound("image", name)
-		}
-		if err := resource.CheckRevision("image", i.GetMeta(), req); err != nil {
-			return err
-		}
-		for app := range st.AppsFrom(i.GetMeta().GetId()) {
-			return resource.Errorf(resource.ReasonInUse,
-				"%s is in use by app %s: remove the app first, or update it to another image",
-				resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
-		}
-		if app := appNeedingRollbackImage(st, i.GetMeta().GetId()); app != nil {
-			return resource.Errorf(resource.ReasonInUse,
-				"%s may be needed to roll back app %s: wait until its update finishes",
-				resource.Object{Kind: "image", Name: name}, app.GetMeta().GetName())
-		}
-		if user := bootImageUser(st, i); user != "" {
-			return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot",
-				resource.Object{Kind: "image", Name: name}, user)
-		}
-		txn.Serialize(st.Revision) // An app may be starting to use the image.
-		based := lineage.OnImage(st, i.GetMeta().GetId())
-		if res.WaitsFor = resource.NamesOf(based); len(based) == 0 {
-			txn.Delete(proto.CloneOf(i))
-			return nil
-		}
-		if !req.GetFlatten() {
-			return resource.Errorf(resource.ReasonInUse,
-				"%s based on %s: remove each such volume first, or make it independent of the image with --flatten",
-				lineage.DescribeClones(based), resource.Object{Kind: "image", Name: name})
-		}
-		i = proto.CloneOf(i)
-		i.Removing = true
-		txn.Put(i)
-		d := volumes.Drafts{}
-		d.Flatten(based)
-		d.Put(txn)
-		return nil
-	})
-	return res, err
-}
-
 // bootImageUser names a machine or a checkpoint that needs an image as its kernel or initrd. It
 // returns "" if there is none.
-func bootImageUser(st *catalog.State, i *argonv1.Image) string {
+func bootImageUser(st *catalog.State, i *catalogv1.Image) string {
 	if !image.Format(i.GetSourceFormat()).IsBootFile() {
 		return ""
 	}
@@ -320,7 +227,7 @@ func bootImageUser(st *catalog.State, i *argonv1.Image) string {
 
 // appNeedingRollbackImage returns an app that might still need the given image, or nil if there is
 // none. Such an app is being updated, and would roll back to that image if the update fails.
-func appNeedingRollbackImage(st *catalog.State, imageID string) *argonv1.App {
+func appNeedingRollbackImage(st *catalog.State, imageID string) *catalogv1.App {
 	for app := range st.Apps.InProject() {
 		if app.GetUpdating() && slices.ContainsFunc(app.GetHistory(), func(r *argonv1.AppRevision) bool {
 			return r.GetFailure() == "" && r.GetSpec().GetTemplate().GetContainer().GetImageId() == imageID

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -26,13 +27,13 @@ func (s Service) PruneImages(ctx context.Context, req *argonv1.PruneImagesReques
 			}
 		}
 		if pruned {
-			res.Images = append(res.Images, RedactSource(i))
+			res.Images = append(res.Images, View(st, i))
 		}
 	}
 	return res, nil
 }
 
-func isGarbage(st *catalog.State, i *argonv1.Image) bool {
+func isGarbage(st *catalog.State, i *catalogv1.Image) bool {
 	return i.GetAutomatic() && !st.ImageReferenced(i.GetMeta().GetId())
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
@@ -26,7 +27,7 @@ const registryTimeout = 15 * time.Second
 // Resolution is the result of resolving an image name or a registry reference.
 type Resolution struct {
 	// Image is the image to use, or nil if PullImage is needed.
-	Image    *argonv1.Image
+	Image    *catalogv1.Image
 	Warnings []string
 
 	ref image.Reference
@@ -39,7 +40,7 @@ func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, 
 	if !resource.IsKnownEnum(policy) {
 		return Resolution{}, resource.Invalidf("invalid pull policy %d (want always, missing or never)", policy)
 	}
-	if i, _ := st.Resolve(catalog.KindImage, source).(*argonv1.Image); i != nil {
+	if i, _ := st.Resolve(catalog.KindImage, source).(*catalogv1.Image); i != nil {
 		return Resolution{Image: i}, nil
 	}
 	ref, err := image.ParseReference(source)
@@ -69,7 +70,7 @@ func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, 
 }
 
 // needsLookup reports whether the registry must be asked if the cluster's image is still current.
-func needsLookup(have *argonv1.Image, ref image.Reference, policy argonv1.PullPolicy) bool {
+func needsLookup(have *catalogv1.Image, ref image.Reference, policy argonv1.PullPolicy) bool {
 	if have == nil || ref.Digest != "" {
 		return false
 	}
@@ -130,8 +131,9 @@ func (s Service) Pull(
 }
 
 // reuse points a tag, if given, at an existing image, and restarts the image's retention period.
-func (s Service) reuse(ctx context.Context, i *argonv1.Image, tag string) (next *argonv1.Image, err error) {
-	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+func (s Service) reuse(ctx context.Context, i *catalogv1.Image, tag string) (*argonv1.Image, error) {
+	next := i
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old := st.Images.Get(i.GetMeta().GetId())
 		if old == nil {
 			return resource.NotFound("image", i.GetMeta().GetName())
@@ -146,7 +148,7 @@ func (s Service) reuse(ctx context.Context, i *argonv1.Image, tag string) (next 
 		}
 		return nil
 	})
-	return RedactSource(next), err
+	return View(s.Env.CachedState(ctx), next), err
 }
 
 // registryError adds a reason code and advice to the failure of a request to a registry.

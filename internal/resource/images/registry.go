@@ -4,17 +4,24 @@ import (
 	"context"
 	"crypto/sha256"
 	"crypto/x509"
+	"errors"
 	"fmt"
+	"iter"
+	"slices"
 	"strings"
 	"unicode"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file stores registry logins. A login is a secret of its project, so quotas and key rotation
@@ -62,96 +69,112 @@ func (s Service) loginForURL(ctx context.Context, st *catalog.State, address str
 	return s.Login(ctx, st, ref.Host)
 }
 
-// checkRegistry validates a request, and returns the settings to store.
-func checkRegistry(req *argonv1.SetRegistryRequest) (*argonv1.Registry, error) {
-	host, err := image.ParseRegistry(req.GetName())
-	if err != nil {
-		return nil, resource.Invalidf("%w", err)
+// RegistryKind returns the rules of registry logins.
+func RegistryKind() standard.Kind {
+	return standard.Rules[*argonv1.Registry, *argonv1.Registry]{
+		Records: logins, CheckName: checkHost, Validate: validateLogin, Expand: putLogin, Reveal: revealPassword,
+		Delete: func(_ context.Context, w standard.Write, r *argonv1.Registry) error {
+			w.Txn.Delete(w.State.Secrets.Get(r.GetMeta().GetId()))
+			return nil
+		},
 	}
-	is, user := resource.Object{Kind: "registry", Name: host}, req.GetUsername()
-	switch ca := req.GetCaPem(); {
-	case (user == "") != (req.GetPassword() == ""):
-		return nil, resource.Invalidf("%s: a user name and a password must be given together", is)
-	case len(user) > maxUsernameBytes || strings.Contains(user, ":") || strings.ContainsFunc(user, unicode.IsControl):
-		return nil, resource.Invalidf("%s: invalid user name (want at most %d bytes, without colons or control characters)",
-			is, maxUsernameBytes)
-	case len(req.GetPassword())+len(ca) > maxLoginBytes:
-		return nil, resource.Invalidf("%s: the password and the CA certificates exceed %d KiB", is, maxLoginBytes>>10)
-	case ca != "" && (!x509.NewCertPool().AppendCertsFromPEM([]byte(ca)) || strings.Contains(ca, "PRIVATE KEY")):
-		return nil, resource.Invalidf("%s: invalid CA (want PEM certificates, without private keys)", is)
-	case ca != "" && req.GetPlainHttp():
-		return nil, resource.Invalidf("%s: a CA and plain HTTP are mutually exclusive", is)
-	}
-	return &argonv1.Registry{Host: host, Username: user, CaPem: req.GetCaPem(), PlainHttp: req.GetPlainHttp()}, nil
 }
 
-// SetRegistry checks a login against its registry, and stores the login.
-func (s Service) SetRegistry(ctx context.Context, req *argonv1.SetRegistryRequest) (*argonv1.SetRegistryResponse, error) {
-	r, err := checkRegistry(req)
-	if err != nil {
-		return nil, err
-	}
-	if !req.GetSkipCheck() {
-		if err := s.tryLogin(ctx, r, req.GetPassword()); err != nil {
-			return nil, err
+func logins(st *catalog.State) iter.Seq[*argonv1.Registry] {
+	var all []*argonv1.Registry
+	for s := range st.Secrets.InProject() {
+		if login := s.GetRegistry(); login != nil {
+			r := &argonv1.Registry{Meta: proto.CloneOf(s.GetMeta()), Spec: schema.Pick(&argonv1.RegistrySpec{}, login)}
+			r.Meta.Name = login.GetHost()
+			all = append(all, r)
 		}
 	}
-	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error { return s.putLogin(ctx, st, txn, r, req.GetPassword()) })
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.SetRegistryResponse{Registry: r}, nil
+	return slices.Values(all)
 }
 
-func (s Service) tryLogin(ctx context.Context, r *argonv1.Registry, password string) error {
-	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
-	defer cancel()
-	login := image.Login{Username: r.GetUsername(), Password: password, CAPEM: r.GetCaPem(), PlainHTTP: r.GetPlainHttp()}
-	if err := s.Env.Images.Registries().CheckLogin(ctx, r.GetHost(), login); err != nil {
-		return resource.Errorf(resource.ReasonUnsuitable, "log in to %s: %s",
-			resource.Object{Kind: "registry", Name: r.GetHost()}, oneLine(err)).Suggest(resource.RemediesOf(err)...)
+func checkHost(name string) error {
+	switch host, err := image.ParseRegistry(name); {
+	case err != nil:
+		return resource.Invalidf("%w", err)
+	case host != name:
+		return resource.Invalidf("registry %.80q: use its canonical name, %s", name, host)
 	}
 	return nil
 }
 
-func (s Service) putLogin(ctx context.Context, st *catalog.State, txn *catalog.Txn, r *argonv1.Registry, password string) error {
-	login := resource.OwnSecret(st, secretName(r.GetHost()))
-	if len(login.GetValues()) > 0 && login.GetRegistry().GetHost() != r.GetHost() {
-		return resource.AlreadyExists(catalog.KindSecret, login.GetMeta().GetName())
+func validateLogin(r *argonv1.Registry) error {
+	s := r.GetSpec()
+	switch user, ca := s.GetUsername(), s.GetCaPem(); {
+	case len(user) > maxUsernameBytes || strings.Contains(user, ":") || strings.ContainsFunc(user, unicode.IsControl):
+		return fmt.Errorf("invalid user name (want at most %d bytes, without colons or control characters)", maxUsernameBytes)
+	case len(s.GetPassword())+len(ca) > maxLoginBytes:
+		return fmt.Errorf("the password and the CA certificates exceed %d KiB", maxLoginBytes>>10)
+	case ca != "" && (!x509.NewCertPool().AppendCertsFromPEM([]byte(ca)) || strings.Contains(ca, "PRIVATE KEY")):
+		return errors.New("invalid CA (want PEM certificates, without private keys)")
+	case ca != "" && s.GetPlainHttp():
+		return errors.New("a CA and plain HTTP are mutually exclusive")
 	}
-	login.Registry = r
-	return resource.PutOwnSecret(ctx, s.Env.Secrets, st, txn, login, []byte(password), s.Env.Now())
+	return nil
 }
 
-// ListRegistries returns the project's registry logins, without their passwords.
-func (s Service) ListRegistries(ctx context.Context, req *argonv1.ListRegistriesRequest) (*argonv1.ListRegistriesResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Secrets, ""), func(s *catalogv1.Secret) bool { return s.GetRegistry() != nil })
-	if err != nil {
-		return nil, err
-	}
-	res := &argonv1.ListRegistriesResponse{NextPageToken: next}
-	for _, stored := range list {
-		res.Registries = append(res.Registries, stored.GetRegistry())
-	}
-	return res, nil
+// revealPassword omits an unreadable password, so that an update can replace it.
+func revealPassword(ctx context.Context, env *resource.Env, st *catalog.State, r, out *argonv1.Registry) {
+	login, _ := Service{Env: env}.Login(ctx, st, r.GetMeta().GetName())
+	out.Spec.Password = login.Password
 }
 
-// RemoveRegistry deletes a login. Images that were pulled with it remain usable.
-func (s Service) RemoveRegistry(ctx context.Context, req *argonv1.RemoveRegistryRequest) (*argonv1.RemoveRegistryResponse, error) {
-	host, err := image.ParseRegistry(req.GetName())
-	if err != nil {
-		return nil, resource.Invalidf("%w", err)
+// LoginOf returns the login that a spec describes.
+func LoginOf(s *argonv1.RegistrySpec) image.Login {
+	return image.Login{Username: s.GetUsername(), Password: s.GetPassword(), CAPEM: s.GetCaPem(), PlainHTTP: s.GetPlainHttp()}
+}
+
+// putLogin checks a login against its registry, and stores the login.
+func putLogin(ctx context.Context, w standard.Write, old, r *argonv1.Registry) error {
+	s, is := r.GetSpec(), resource.Object{Kind: catalog.KindRegistry, Name: r.GetMeta().GetName()}
+	stored := resource.OwnSecret(w.State, secretName(is.Name))
+	if old != nil && s.GetPassword() != "" {
+		old = proto.CloneOf(old)
+		revealPassword(ctx, w.Env, w.State, old, old)
 	}
-	return &argonv1.RemoveRegistryResponse{}, s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		old := catalog.Named(&st.Secrets, secretName(host))
-		if old.GetRegistry().GetHost() != host {
-			return resource.NotFound("registry", host)
-		}
-		txn.Delete(old)
+	switch {
+	case proto.Equal(old, r):
 		return nil
-	})
+	case old == nil && len(stored.GetValues()) > 0:
+		return resource.AlreadyExists(catalog.KindSecret, secretName(is.Name))
+	}
+	stored.Meta = proto.CloneOf(r.GetMeta())
+	stored.Meta.Name = secretName(is.Name)
+	w.Env.SetChangedBy(ctx, w.State, stored.GetMeta())
+	if old != nil && proto.Equal(old.GetSpec(), s) {
+		w.Txn.Put(stored)
+		return nil
+	}
+	if old != nil && s.GetUsername() != "" && s.GetPassword() == "" && !w.Masks("spec.password") {
+		// A user who does not know the password must not have it sent without TLS, or to a server of their own.
+		if !schema.EqualAt(old, r, "spec.plain_http") || !schema.EqualAt(old, r, "spec.ca_pem") {
+			return resource.Invalidf("%s: a change of plainHttp or caPem requires the password", is)
+		}
+		revealPassword(ctx, w.Env, w.State, old, r)
+	}
+	if err := tryLogin(ctx, w.Env, is, s); err != nil {
+		return err
+	}
+	stored.Registry = schema.Pick(&catalogv1.Registry{Host: is.Name}, s)
+	stored.Meta.Generation++
+	return resource.PutOwnSecret(ctx, w.Env.Secrets, w.State, w.Txn, stored, []byte(s.GetPassword()), w.Env.Now())
+}
+
+func tryLogin(ctx context.Context, env *resource.Env, is resource.Object, s *argonv1.RegistrySpec) error {
+	if (s.GetUsername() == "") != (s.GetPassword() == "") {
+		return resource.Invalidf("%s: a user name and a password must be given together", is)
+	}
+	if s.GetSkipCheck() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+	if err := env.Images.Registries().CheckLogin(ctx, is.Name, LoginOf(s)); err != nil {
+		return resource.Errorf(resource.ReasonUnsuitable, "log in to %s: %s", is, oneLine(err)).Suggest(resource.RemediesOf(err)...)
+	}
+	return nil
 }

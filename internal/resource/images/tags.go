@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
 )
@@ -14,12 +14,12 @@ import (
 // maxTags limits the tags of one image. The oldest are dropped.
 const maxTags = 32
 
-func isUsableApp(i *argonv1.Image) bool {
+func isUsableApp(i *catalogv1.Image) bool {
 	return i.GetSourceFormat() == string(image.App) && !i.GetRemoving()
 }
 
 // WithDigest returns the project's container image with the given source digest, or nil.
-func WithDigest(st *catalog.State, digest string) *argonv1.Image {
+func WithDigest(st *catalog.State, digest string) *catalogv1.Image {
 	for i := range st.Images.InProject() {
 		if digest != "" && i.GetSourceDigest() == digest && isUsableApp(i) {
 			return i
@@ -29,7 +29,7 @@ func WithDigest(st *catalog.State, digest string) *argonv1.Image {
 }
 
 // cached returns the newest image that a reference resolves to without asking its registry, or nil.
-func cached(st *catalog.State, ref image.Reference) (found *argonv1.Image) {
+func cached(st *catalog.State, ref image.Reference) (found *catalogv1.Image) {
 	for i := range st.Images.InProject() {
 		if isUsableApp(i) && satisfies(i, ref) && i.GetMeta().GetId() > found.GetMeta().GetId() {
 			found = i
@@ -38,7 +38,7 @@ func cached(st *catalog.State, ref image.Reference) (found *argonv1.Image) {
 	return found
 }
 
-func satisfies(i *argonv1.Image, ref image.Reference) bool {
+func satisfies(i *catalogv1.Image, ref image.Reference) bool {
 	if i.GetSourceDigest() != "" {
 		return i.GetSourceDigest() == ref.Digest || slices.Contains(i.GetTags(), ref.Tag)
 	}
@@ -47,10 +47,12 @@ func satisfies(i *argonv1.Image, ref image.Reference) bool {
 	return wasPulled(i) && err == nil && source == ref
 }
 
-func wasPulled(i *argonv1.Image) bool { return strings.HasPrefix(i.GetSource(), image.RegistryScheme) }
+func wasPulled(i *catalogv1.Image) bool {
+	return strings.HasPrefix(i.GetSource(), image.RegistryScheme)
+}
 
 // moveTags adds tags to an image, which the caller writes, and removes them from all other images.
-func moveTags(st *catalog.State, txn *catalog.Txn, to *argonv1.Image, tags ...string) {
+func moveTags(st *catalog.State, txn *catalog.Txn, to *catalogv1.Image, tags ...string) {
 	moves := func(tag string) bool { return slices.Contains(tags, tag) }
 	for i := range st.Images.InProject() {
 		if i.GetMeta().GetId() != to.GetMeta().GetId() && slices.ContainsFunc(i.GetTags(), moves) {

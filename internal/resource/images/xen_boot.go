@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -37,7 +38,7 @@ func (s Service) CheckXenBoot(ctx context.Context, req *peerv1.CheckXenBootReque
 
 // InspectForXen runs CheckXenBoot on a server that has a copy of the image. It never asks a confined
 // server, which could otherwise block the creation of machines that are not assigned to it.
-func InspectForXen(ctx context.Context, env *resource.Env, st *catalog.State, i *argonv1.Image) (*peerv1.CheckXenBootResponse, error) {
+func InspectForXen(ctx context.Context, env *resource.Env, st *catalog.State, i *catalogv1.Image) (*peerv1.CheckXenBootResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, xenBootTimeout)
 	defer cancel()
 	req := &peerv1.CheckXenBootRequest{Id: i.GetMeta().GetId()}

@@ -28,11 +28,11 @@ func consistent() Snapshot {
 	st.Projects.Put("P", &catalogv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "p"}})
 	st.Networks.Put("N", &catalogv1.Network{Meta: meta("N")})
 	replicas := []*argonv1.Replica{{ServerId: "S"}}
-	st.Volumes.Put("V", &argonv1.Volume{Meta: meta("V"), SizeBytes: resource.MiB, Replicas: replicas})
+	st.Volumes.Put("V", &catalogv1.Volume{Meta: meta("V"), SizeBytes: resource.MiB, Replicas: replicas})
 	nic := &argonv1.NetworkInterface{NetworkId: "N", Mac: "02:00:00:00:00:01", Addresses: []string{"10.0.0.2"}}
 	spec := &argonv1.MachineSpec{VolumeIds: []string{"V"}, Networks: []*argonv1.NetworkInterface{nic}}
 	machines.CompleteSpec(spec)
-	st.Machines.Put("M", &argonv1.Machine{Meta: meta("M"), Spec: spec, Assignment: &argonv1.Assignment{ServerId: "S"}})
+	st.Machines.Put("M", &catalogv1.Machine{Meta: meta("M"), Spec: spec, Assignment: &catalogv1.Assignment{ServerId: "S"}})
 	s := Snapshot{State: st, Reservations: map[string]string{}, Hosts: map[string][]*peerv1.HostResource{"S": {
 		{Type: peerv1.HostResourceType_HOST_RESOURCE_TYPE_REPLICA, OwnerId: "V"},
 		{Type: peerv1.HostResourceType_HOST_RESOURCE_TYPE_SOCKET, OwnerId: "V"},
@@ -49,12 +49,12 @@ func TestCheck(t *testing.T) {
 		t.Fatalf("a consistent cluster has findings: %v", got)
 	}
 	duplicate := func(st *catalog.State) {
-		st.Machines.Put("X", &argonv1.Machine{Meta: &argonv1.Meta{Id: "X"}, Spec: st.Machines.Get("M").GetSpec()})
+		st.Machines.Put("X", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "X"}, Spec: st.Machines.Get("M").GetSpec()})
 	}
 	for want, damage := range map[string]func(*catalog.State){
 		"violation valid: machine p/m":            func(st *catalog.State) { st.Machines.Get("M").Spec.Cpus = 0 },
 		"violation valid: volume p/v":             func(st *catalog.State) { st.Volumes.Get("V").SizeBytes = 1 },
-		"violation valid: app":                    func(st *catalog.State) { st.Apps.Put("A", &argonv1.App{}) },
+		"violation valid: app":                    func(st *catalog.State) { st.Apps.Put("A", &catalogv1.App{}) },
 		"violation reference: .* network N":       func(st *catalog.State) { st.Networks.Delete("N") },
 		"violation reference: .* project p":       func(st *catalog.State) { st.Projects.Delete("P") },
 		"violation reference: .* volume V":        func(st *catalog.State) { st.Volumes.Get("V").Meta.Project = "" },

@@ -48,7 +48,7 @@ func checkRecords(r *report, st *catalog.State) {
 // noRules is for a kind that has only the invariants of all records.
 func noRules[T any](subject, T) {}
 
-func checkMachine(s subject, m *argonv1.Machine) {
+func checkMachine(s subject, m *catalogv1.Machine) {
 	if m.GetRun().GetDesired() == removed {
 		s.pending("removal", true)
 		return
@@ -67,7 +67,7 @@ func checkMachine(s subject, m *argonv1.Machine) {
 	s.needs(catalog.KindCheckpoint, id, s.st.Checkpoints.Has(id))
 }
 
-func checkApp(s subject, app *argonv1.App) {
+func checkApp(s subject, app *catalogv1.App) {
 	if app.GetDesired() == removed {
 		s.pending("removal", true)
 		return
@@ -119,7 +119,7 @@ func checkPrivileges(s subject, r catalog.Record) {
 	}
 }
 
-func checkVolume(s subject, v *argonv1.Volume) {
+func checkVolume(s subject, v *catalogv1.Volume) {
 	if v.GetRemoving() {
 		s.pending("removal", true)
 		return
@@ -134,7 +134,7 @@ func checkVolume(s subject, v *argonv1.Volume) {
 	s.needs(catalog.KindImage, base.GetImageId(), s.st.Images.Has(base.GetImageId()))
 	parent := record.Snapshot(s.st.Volumes.Get(base.GetVolumeId()), base.GetSnapshotId())
 	s.needs("a snapshot of volume", base.GetVolumeId(), parent != nil)
-	users := slices.DeleteFunc(slices.Collect(s.st.MachinesOf(v.GetMeta().GetId())), func(m *argonv1.Machine) bool {
+	users := slices.DeleteFunc(slices.Collect(s.st.MachinesOf(v.GetMeta().GetId())), func(m *catalogv1.Machine) bool {
 		return m.GetInstanceOf() != nil && !record.HasGuest(m) // A job can hand its volume over to an app.
 	})
 	if len(users) > 1 {
@@ -145,7 +145,7 @@ func checkVolume(s subject, v *argonv1.Volume) {
 	}
 }
 
-func checkSnapshot(s subject, v *argonv1.Volume, snapshot *argonv1.Snapshot) {
+func checkSnapshot(s subject, v *catalogv1.Volume, snapshot *argonv1.Snapshot) {
 	if snapshot.GetRemoving() || v.GetRollbackTo() == snapshot.GetId() {
 		return // The snapshot stays for as long as a clone or a rollback needs it.
 	}
@@ -156,7 +156,7 @@ func checkSnapshot(s subject, v *argonv1.Volume, snapshot *argonv1.Snapshot) {
 	s.ownedBy(catalog.KindBackupTarget, target, s.st.BackupTargets.Has(target))
 }
 
-func checkCheckpoint(s subject, c *argonv1.Checkpoint) {
+func checkCheckpoint(s subject, c *catalogv1.Checkpoint) {
 	s.pending("creation", record.BeingTaken(c))
 	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
 		return
@@ -166,7 +166,7 @@ func checkCheckpoint(s subject, c *argonv1.Checkpoint) {
 	s.ownedBy(catalog.KindMachine, c.GetMachineId(), awaited || s.st.Machines.Has(c.GetMachineId()))
 }
 
-func checkImage(s subject, i *argonv1.Image) { s.pending("removal", i.GetRemoving()) }
+func checkImage(s subject, i *catalogv1.Image) { s.pending("removal", i.GetRemoving()) }
 
 func checkNetwork(s subject, n *catalogv1.Network) { s.validate(networks.CheckStoredNetwork(s.st, n)) }
 

@@ -3,6 +3,7 @@ package invariant
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -56,7 +57,7 @@ func (snapshot Snapshot) checkHost(s subject, server *argonv1.Server) {
 	}
 }
 
-func hasReplica(v *argonv1.Volume, replicaID uint32, serverID string) bool {
+func hasReplica(v *catalogv1.Volume, replicaID uint32, serverID string) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return r.GetId() == replicaID && r.GetServerId() == serverID
 	})

@@ -1,18 +1,18 @@
 package machines
 
 import (
-	"cmp"
 	"context"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // CheckpointForBackup takes a checkpoint that is removed when the backup job ends.
-func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string) (*argonv1.Checkpoint, error) {
+func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string) (*catalogv1.Checkpoint, error) {
 	c, err := s.requestCheckpoint(ctx, machine, "backup-"+strings.ToLower(catalog.NewID()), jobID,
 		argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_MANUAL)
 	if err == nil {
@@ -23,20 +23,12 @@ func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string)
 
 // PlanRestore validates a machine from a backup, completes its NICs, and adds it to a transaction. old
 // is the stopped machine that m replaces, or nil. The state must already have m's volumes.
-func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
-	name, s := m.GetMeta().GetName(), m.GetSpec()
-	if err := checkSpec(name, s); err != nil {
+func PlanRestore(ctx context.Context, w standard.Write, old, m *catalogv1.Machine) error {
+	s := m.GetSpec()
+	if err := planNICs(w.State, m); err != nil {
 		return err
 	}
-	if err := planNICs(st, txn, m); err != nil {
-		return err
-	}
-	err := cmp.Or(CheckShares(st, resource.Object{Kind: "machine", Name: name}, s, nil), checkPlatform(m, false),
-		checkBoot(st, m), networks.CheckFloatingIPsRoutable(st, m), claimBootImages(st, txn, m))
-	if err == nil && s.GetContainer() != nil {
-		err = setMachineApp(st, txn, m, m)
-	}
-	if err != nil {
+	if err := networks.CheckFloatingIPsRoutable(w.State, m); err != nil {
 		return err
 	}
 	if c := s.GetCloudInit(); c != nil {
@@ -44,11 +36,6 @@ func PlanRestore(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) e
 			c.ContentId = old.GetSpec().GetCloudInit().GetContentId() // the content that is being replaced
 		}
 	}
-	GuardShares(st, s, txn)
-	if txn.Serialize(st.Revision); old == nil {
-		txn.Create(m)
-	} else {
-		txn.PutMachine(m, old)
-	}
-	return nil
+	w.Txn.Serialize(w.State.Revision)
+	return w.Put(ctx, Kind(), old, m)
 }

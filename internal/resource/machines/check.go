@@ -12,7 +12,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -21,44 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
-
-// checkMachine validates the parts of a request that do not depend on the catalog, and fills in
-// defaults.
-func checkMachine(req *argonv1.CreateMachineRequest) error {
-	name := req.GetName()
-	if err := resource.CheckName("machine", name); err != nil {
-		return err
-	}
-	CompleteSpec(specOf(req))
-	req.Stopped = req.GetStopped() || req.GetSpec().GetTemplate()
-	if err := checkSpec(name, req.GetSpec()); err != nil {
-		return err
-	}
-	volumes := req.GetSpec().GetVolumeIds()
-	installs := req.GetCd() != "" || req.GetFloppy() != "" || req.GetSpec().GetDirectBoot() != nil ||
-		hardware.BootsFromNetwork(req.GetSpec().GetModel(), 0)
-	own := req.GetImage() != "" || installs && len(volumes) == 0
-	disks, places := len(volumes), hardware.MaxDisks(req.GetSpec().GetModel())
-	if own {
-		disks++
-	}
-	switch {
-	case disks > places:
-		return resource.Invalidf("machine %s: too many disks: %d (limit %d)", name, disks, places)
-	case !own && len(volumes) == 0:
-		return resource.Invalidf("machine %s: an image, a volume or an installation CD is required", name)
-	case own && req.GetImage() == "" && req.GetDiskBytes() == 0:
-		return resource.Invalidf("machine %s: specify the size of the empty disk with --disk", name)
-	case !own && (req.GetDiskBytes() != 0 || req.GetReplicas() != 0 && req.GetReplicas() != resource.DefaultReplicas):
-		return resource.Invalidf("machine %s: disk size and replica count apply only to a new disk, not to existing volumes", name)
-	}
-	for i, v := range volumes {
-		if slices.Contains(volumes[:i], v) {
-			return resource.Invalidf("machine %s: duplicate volume %s", name, v)
-		}
-	}
-	return nil
-}
 
 func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	if len(ports) > resource.MaxPorts {

@@ -8,15 +8,15 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
-	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
@@ -63,8 +63,8 @@ func (s Service) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointM
 // requestCheckpoint creates a pending checkpoint and the volume for its memory.
 func (s Service) requestCheckpoint(
 	ctx context.Context, machine, name, backupJobID string, purpose argonv1.CheckpointPurpose,
-) (*argonv1.Checkpoint, error) {
-	var c *argonv1.Checkpoint
+) (*catalogv1.Checkpoint, error) {
+	var c *catalogv1.Checkpoint
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		m, err := virtualMachine(st, machine)
 		if err != nil {
@@ -76,7 +76,7 @@ func (s Service) requestCheckpoint(
 		if _, ok := resource.ByName(&st.Checkpoints, name); ok {
 			return resource.AlreadyExists("checkpoint", name)
 		}
-		var memory *argonv1.Volume
+		var memory *catalogv1.Volume
 		ids := workload.CheckpointIDs{Checkpoint: catalog.NewID(), Memory: catalog.NewID()}
 		if c, memory, err = workload.NewCheckpoint(st, m, name, purpose, ids, s.Env.Now()); err != nil {
 			return resource.Errorf(resource.ReasonNoCapacity, "create a checkpoint of %s: %w",
@@ -97,7 +97,7 @@ func (s Service) requestCheckpoint(
 }
 
 // checkCanCheckpoint returns an error if the machine's memory cannot be saved now.
-func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
+func checkCanCheckpoint(st *catalog.State, m *catalogv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case record.ToSuspend(m):
@@ -134,13 +134,13 @@ func checkCanCheckpoint(st *catalog.State, m *argonv1.Machine) error {
 	return nil
 }
 
-func stateWord(m *argonv1.Machine) string {
+func stateWord(m *catalogv1.Machine) string {
 	return record.FormatEnum(m.GetStatus().GetState())
 }
 
 // awaitCheckpoint waits until the checkpoint is ready and the callback returns true. It returns an
 // error if the checkpoint fails or is removed.
-func (s Service) awaitCheckpoint(ctx context.Context, c *argonv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
+func (s Service) awaitCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, also func(*catalog.State) bool) (*catalog.State, error) {
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
 	id, name := c.GetMeta().GetId(), c.GetMeta().GetName()
@@ -193,7 +193,7 @@ func (s Service) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachine
 // ResumeMachine resumes a machine from a checkpoint, or unpauses it. It returns once the request is
 // recorded in the catalog.
 func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
-	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
 		if isPaused(m) && req.GetCheckpoint()+req.GetServer() == "" {
 			m.Run.Paused = false
 			return nil
@@ -240,7 +240,7 @@ func targetServer(st *catalog.State, name string) (string, error) {
 	return server.GetMeta().GetId(), nil
 }
 
-func resumeSuspended(m *argonv1.Machine) error {
+func resumeSuspended(m *catalogv1.Machine) error {
 	name := m.GetMeta().GetName()
 	switch {
 	case !record.ToSuspend(m):
@@ -256,7 +256,7 @@ func resumeSuspended(m *argonv1.Machine) error {
 
 // resumeFrom sets up a machine to resume from a checkpoint, with the configuration that it had at
 // that time.
-func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpoint string) error {
+func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, checkpoint string) error {
 	name := m.GetMeta().GetName()
 	c, err := usableCheckpoint(st, checkpoint)
 	switch {
@@ -313,7 +313,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, checkpo
 
 // restoreCheckpointSpec gives a machine the configuration that the checkpoint's memory image
 // expects.
-func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
+func restoreCheckpointSpec(m *catalogv1.Machine, c *catalogv1.Checkpoint) {
 	was := proto.CloneOf(record.AsStarted(c.GetMachine()))
 	m.Spec.Cpus, m.Spec.MemoryBytes, m.Spec.VolumeIds = was.GetSpec().GetCpus(), was.GetSpec().GetMemoryBytes(),
 		was.GetSpec().GetVolumeIds()
@@ -327,7 +327,7 @@ func restoreCheckpointSpec(m *argonv1.Machine, c *argonv1.Checkpoint) {
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
 }
 
-func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, error) {
+func usableCheckpoint(st *catalog.State, name string) (*catalogv1.Checkpoint, error) {
 	c, ok := resource.ByName(&st.Checkpoints, name)
 	switch {
 	case !ok:
@@ -344,7 +344,7 @@ func usableCheckpoint(st *catalog.State, name string) (*argonv1.Checkpoint, erro
 }
 
 // checkCanResume returns an error if no server can currently resume the machine.
-func checkCanResume(st *catalog.State, m *argonv1.Machine) error {
+func checkCanResume(st *catalog.State, m *catalogv1.Machine) error {
 	if _, err := workload.Place(placement.NewLedger(st), m); err != nil {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
 	}
@@ -357,7 +357,7 @@ func (s Service) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequ
 	if err := resource.CheckName("machine", req.GetClone()); err != nil {
 		return nil, err
 	}
-	var clone *argonv1.Machine
+	var clone *catalogv1.Machine
 	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		clone, err = planClone(ctx, s.Env, st, txn, req)
 		return err
@@ -373,7 +373,7 @@ func (s Service) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequ
 
 // cloneNotes returns warnings for a clone that resumes from a checkpoint. They describe the state
 // that the clone shares with its source machine.
-func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []string {
+func cloneNotes(req *argonv1.CloneMachineRequest, clone *catalogv1.Machine) []string {
 	random := "the clone's kernel reseeds its random number generator if it supports vmgenid, but running programs may share random state with the source: do not generate keys until the clone has rebooted"
 	if clone.GetRun().GetGenerationId() == "" {
 		random = "the clone shares its random number generator state with the source: do not generate keys until the clone has rebooted"
@@ -388,7 +388,7 @@ func cloneNotes(req *argonv1.CloneMachineRequest, clone *argonv1.Machine) []stri
 
 func planClone(
 	ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CloneMachineRequest,
-) (*argonv1.Machine, error) {
+) (*catalogv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {
 		return nil, err
@@ -409,20 +409,11 @@ func planClone(
 	if err != nil {
 		return nil, err
 	}
-	m := &argonv1.Machine{
-		Meta: st.NewMeta(name), Kind: record.KindVM,
-		Spec: &argonv1.MachineSpec{
-			Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(),
-			Limits: source.GetSpec().GetLimits(),
-		},
-		Run: &argonv1.MachineRun{
-			Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING,
-			Resume:  &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server},
-		},
-		Assignment: &argonv1.Assignment{},
-		ClonedFrom: source.GetMeta().GetId(),
-		Status:     &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_PENDING, Since: timestamppb.New(env.Now())},
-	}
+	m := New(st.NewMeta(name), &argonv1.MachineSpec{
+		Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(),
+		Limits: source.GetSpec().GetLimits(),
+	}, false, env.Now())
+	m.ClonedFrom, m.Run.Resume = source.GetMeta().GetId(), &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server}
 	restoreCheckpointSpec(m, c)
 	m.Spec.SystemUuid = ""
 	resource.InheritLabels(m.GetMeta(), source.GetMeta()) // Firewall rules select machines by label.
@@ -448,8 +439,8 @@ func planClone(
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
-	txn.Create(m).Put(proto.CloneOf(c))
-	if err := firewall.InheritDenyRules(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
+	txn.Touch(c)
+	if err := putClone(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
 		return nil, err
 	}
 	return m, checkCanResume(st, m)
@@ -466,7 +457,7 @@ func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheck
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Checkpoints, req.GetNamePrefix()), func(c *argonv1.Checkpoint) bool {
+	list, next, err := resource.Page(req, resource.ByNames(&st.Checkpoints, req.GetNamePrefix()), func(c *catalogv1.Checkpoint) bool {
 		return (machine == "" || c.GetMachineId() == machine) && resource.MatchesAny(c.GetState(), req.GetStates())
 	})
 	if err != nil {
@@ -527,11 +518,9 @@ func (s Checkpoints) RemoveCheckpoint(
 }
 
 // CheckpointView returns the API view of a checkpoint.
-func CheckpointView(st *catalog.State, c *argonv1.Checkpoint) *argonv1.CheckpointView {
-	c = proto.CloneOf(c)
-	c.Machine = apiview.WithoutSecrets(c.GetMachine())
+func CheckpointView(st *catalog.State, c *catalogv1.Checkpoint) *argonv1.CheckpointView {
 	return &argonv1.CheckpointView{
-		Checkpoint:     c,
+		Checkpoint:     schema.Pick(&argonv1.Checkpoint{Cpus: record.AsStarted(c.GetMachine()).GetSpec().GetCpus()}, c),
 		MachineName:    cmp.Or(st.Machines.Get(c.GetMachineId()).GetMeta().GetName(), c.GetMachineId()),
 		ServerName:     resource.ServerName(st, c.GetServerId()),
 		UnusableReason: workload.Unusable(st, c),

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -49,14 +50,14 @@ func (s Service) Console(ctx context.Context, stream consoleStream) error {
 
 // findGuest looks up a running machine and reports whether the call should be served on this
 // server. A forwarded call is never forwarded again.
-func findGuest(ctx context.Context, env *resource.Env, name string) (m *argonv1.Machine, here bool, err error) {
+func findGuest(ctx context.Context, env *resource.Env, name string) (m *catalogv1.Machine, here bool, err error) {
 	return findWorkload(ctx, env, name, rejectInstance)
 }
 
 // findWorkload is like findGuest, but check decides which kinds of workload are accepted.
 func findWorkload(
-	ctx context.Context, env *resource.Env, name string, check func(*argonv1.Machine) error,
-) (m *argonv1.Machine, here bool, err error) {
+	ctx context.Context, env *resource.Env, name string, check func(*catalogv1.Machine) error,
+) (m *catalogv1.Machine, here bool, err error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, false, err

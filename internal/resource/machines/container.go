@@ -164,11 +164,9 @@ func GuardSecrets(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
 // guardNamed rewrites each distinct record that the uses name, so that the transaction conflicts
 // with any change to it. The find function returns a nil pointer for a record that does not exist.
 func guardNamed[U interface{ GetName() string }](txn *catalog.Txn, uses []U, find func(name string) proto.Message) {
-	held := map[string]bool{}
 	for _, use := range uses {
-		if r := find(use.GetName()); r.ProtoReflect().IsValid() && !held[use.GetName()] {
-			txn.Put(proto.Clone(r))
-			held[use.GetName()] = true
+		if r := find(use.GetName()); r.ProtoReflect().IsValid() {
+			txn.Touch(r)
 		}
 	}
 }

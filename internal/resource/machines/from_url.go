@@ -1,6 +1,7 @@
 package machines
 
 import (
+	"cmp"
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -15,11 +16,11 @@ func (s Service) CreateMachineFromUrl(
 	stream resource.Sender[argonv1.CreateMachineFromUrlResponse],
 ) error {
 	m := req.GetMachine()
-	if err := resource.CheckName("machine", m.GetName()); err != nil {
+	if err := resource.CheckName("machine", m.GetMeta().GetName()); err != nil {
 		return err
 	}
-	if m.GetImage() != "" {
-		return resource.Invalidf("machine %s: image and url are mutually exclusive", m.GetName())
+	if m.GetSpec().GetImage() != "" {
+		return resource.Invalidf("machine %s: image and url are mutually exclusive", m.GetMeta().GetName())
 	}
 	meta, imported, err := images.Service{Env: s.Env}.EnsureURL(ctx, req.GetUrl(), func(p *argonv1.ImportImageResponse) error {
 		if p.GetImage() != nil {
@@ -32,13 +33,14 @@ func (s Service) CreateMachineFromUrl(
 	if err != nil {
 		return err
 	}
-	m.Image = meta.GetName()
-	if err := stream.Send(&argonv1.CreateMachineFromUrlResponse{Image: m.GetImage(), Imported: imported}); err != nil {
+	m.Spec = cmp.Or(m.GetSpec(), &argonv1.MachineSpec{})
+	m.Spec.Image = meta.GetName()
+	if err := stream.Send(&argonv1.CreateMachineFromUrlResponse{Image: m.GetSpec().GetImage(), Imported: imported}); err != nil {
 		return err
 	}
-	res, err := s.CreateMachine(resource.Pin(ctx, catalog.KindImage, meta), m)
+	created, warnings, err := create(resource.Pin(ctx, catalog.KindImage, meta), s.Env, Kind(), m)
 	if err != nil {
 		return err
 	}
-	return stream.Send(&argonv1.CreateMachineFromUrlResponse{Result: res})
+	return stream.Send(&argonv1.CreateMachineFromUrlResponse{Machine: created, Warnings: warnings})
 }

@@ -1,6 +1,7 @@
 package machines
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -12,7 +13,7 @@ import (
 // operations and settings that require a virtual machine when they are applied to an instance.
 
 // rejectInstance returns an error if m is an app instance or a file server. It accepts a nil m.
-func rejectInstance(m *argonv1.Machine) error {
+func rejectInstance(m *catalogv1.Machine) error {
 	if record.IsFileServer(m.GetSpec()) {
 		return resource.Errorf(resource.ReasonUnsuitable, "%s is a share, not a virtual machine", m.GetMeta().GetName()).
 			Suggest(resource.Remedy(resource.ActionReadHelp, "share", ""))
@@ -26,7 +27,7 @@ func rejectInstance(m *argonv1.Machine) error {
 }
 
 // virtualMachine returns the named machine, or an error if it is an app instance.
-func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
+func virtualMachine(st *catalog.State, name string) (*catalogv1.Machine, error) {
 	m, ok := resource.ByName(&st.Machines, name)
 	if !ok {
 		return nil, resource.NotFound("machine", name)
@@ -36,15 +37,15 @@ func virtualMachine(st *catalog.State, name string) (*argonv1.Machine, error) {
 
 // RejectMachineSettings returns an error if an app sets MachineSpec fields that a container cannot
 // support.
-func RejectMachineSettings(_ *catalog.State, app *argonv1.App) error {
+func RejectMachineSettings(_ *catalog.State, app *catalogv1.App) error {
 	spec, is := app.GetSpec().GetTemplate(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {
 		return resource.Invalidf("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
 	}
 	m := spec.ProtoReflect()
-	for _, field := range schema.Fields(&argonv1.Machine{}, schema.IsVMOnly) {
+	for _, field := range schema.Fields(&catalogv1.Machine{}, schema.IsVMOnly) {
 		f := field.FieldDescriptor
-		if m.Has(f) && (f.Message() == nil || f.IsMap() || len(schema.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
+		if m.Has(f) && (f.Message() == nil || f.IsMap() || f.IsList() || len(schema.PopulatedPaths(m.Get(f).Message(), "")) > 0) {
 			return resource.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}

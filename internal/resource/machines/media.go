@@ -7,12 +7,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -31,34 +33,34 @@ func onlyDisks(st *catalog.State, ids []string) []string {
 }
 
 // addStateVolumes creates any firmware and TPM state volumes that the machine lacks.
-func addStateVolumes(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, first *argonv1.Volume) error {
+func addStateVolumes(w standard.Write, m *catalogv1.Machine, first *catalogv1.Volume) error {
 	for _, medium := range hardware.Stores(m.GetSpec()) {
-		if mediumOf(st, m, medium) != nil {
+		if mediumOf(w.State, m, medium) != nil {
 			continue
 		}
 		// This firmware or TPM state volume holds the encryption keys for the machine's first disk,
 		// so it gets the same replica count and storage constraints as that disk.
 		want := volumes.CreateOptions{
-			Name: mediumName(st, m, record.FormatEnum(medium)), Size: resource.MiB, Replicas: driver.ReplicasOf(first),
+			Name: mediumName(w.State, m, record.FormatEnum(medium)), Size: resource.MiB, Replicas: driver.ReplicasOf(first),
 			Storage: driver.StorageOf(first), Medium: medium,
 		}
 		if medium == argonv1.Medium_MEDIUM_FIRMWARE {
 			want.Size = hardware.BoardOf(m.GetSpec().GetModel().GetArchitecture()).VariablesBytes
 		}
-		if err := addMedium(env, st, txn, m, want); err != nil {
+		if err := addMedium(w, m, want); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func addMedium(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, want volumes.CreateOptions) error {
+func addMedium(w standard.Write, m *catalogv1.Machine, want volumes.CreateOptions) error {
 	if len(record.DesiredDisks(m)) >= hypervisor.MaxDisks {
 		return resource.Invalidf("machine %s: no disk slot left for the %s drive (limit %d): detach a disk",
 			m.GetMeta().GetName(), record.FormatEnum(want.Medium), hypervisor.MaxDisks)
 	}
 	want.Machine = m.GetMeta().GetId()
-	v, err := volumes.PlanCreate(env, st, txn, want)
+	v, err := volumes.PlanCreate(w.Env, w.State, w.Txn, want)
 	if err != nil {
 		return err
 	}
@@ -69,7 +71,7 @@ func addMedium(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv
 // mediumName returns a name for a machine's CD, floppy, firmware or TPM volume, in the form
 // MACHINE-KIND. It adds a random suffix if the name is taken. That happens if a renamed or removed
 // machine left such a volume behind, or if the guest has not yet released its previous CD.
-func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
+func mediumName(st *catalog.State, m *catalogv1.Machine, what string) string {
 	name := strings.TrimRight(fmt.Sprintf("%.40s-%.15s", m.GetMeta().GetName(), what), "-")
 	if _, taken := resource.ByName(&st.Volumes, name); taken {
 		name += "-" + strings.ToLower(catalog.NewID()[20:])
@@ -79,7 +81,7 @@ func mediumName(st *catalog.State, m *argonv1.Machine, what string) string {
 
 // mediumOf returns the machine's volume of the given kind, such as its CD. It returns nil if there
 // is no such volume or the volume is being detached.
-func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1.Volume {
+func mediumOf(st *catalog.State, m *catalogv1.Machine, is argonv1.Medium) *catalogv1.Volume {
 	for _, id := range record.DesiredDisks(m) {
 		if v := st.Volumes.Get(id); v.GetMedium() == is {
 			return v
@@ -88,45 +90,35 @@ func mediumOf(st *catalog.State, m *argonv1.Machine, is argonv1.Medium) *argonv1
 	return nil
 }
 
-// setDrive inserts an image into a drive, replacing the current medium, or ejects the medium.
-func setDrive(
-	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, drive argonv1.Medium, image string,
-	eject bool,
-) error {
-	old := mediumOf(st, m, drive)
-	switch {
-	case image == "" && !eject:
-		return nil
-	case image == "" && old == nil:
-		return resource.Errorf(resource.ReasonUnsuitable, "%s: its %s drive is empty",
-			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, record.FormatEnum(drive))
+// changeMedium replaces the medium in a drive. An empty image name only ejects the medium.
+func changeMedium(w standard.Write, m *catalogv1.Machine, drive argonv1.Medium, image string) error {
+	old := proto.CloneOf(mediumOf(w.State, m, drive))
+	if image == "" && old == nil {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: its %s drive is empty", subject(m), record.FormatEnum(drive))
+	}
+	if err := resource.CheckUnprotected("volume", old.GetMeta()); err != nil {
+		return err
 	}
 	if old != nil {
-		if err := resource.CheckUnprotected("volume", old.GetMeta()); err != nil {
-			return err
-		}
-		id := old.GetMeta().GetId()
-		if m.GetAssignment().GetServerId() != "" {
-			m.Run.Detaching = append(m.GetRun().GetDetaching(), id)
-		} else {
-			m.Spec.VolumeIds = slices.DeleteFunc(m.GetSpec().GetVolumeIds(), func(one string) bool { return one == id })
-		}
-		gone := proto.CloneOf(old) // removed once the guest has released it
-		gone.Removing = true
-		txn.Put(gone)
+		release(m, old.GetMeta().GetId())
+		old.Removing = true // It is removed once the guest has released it.
+		w.Txn.Put(old)
 	}
+	return insertMedium(w, m, drive, image)
+}
+
+// insertMedium inserts an image into an empty drive, unless the name is empty.
+func insertMedium(w standard.Write, m *catalogv1.Machine, drive argonv1.Medium, image string) error {
 	if image == "" {
 		return nil
 	}
 	// The default store does not apply, so that inserting a CD never makes a machine depend on Ceph.
-	return addMedium(env, st, txn, m, volumes.CreateOptions{
-		Name: mediumName(st, m, image), Image: image, Medium: drive, Store: driver.Default,
-	})
+	return addMedium(w, m, volumes.CreateOptions{Name: mediumName(w.State, m, image), Image: image, Medium: drive, Store: driver.Default})
 }
 
 // checkBoot returns an error if the machine is set to boot from the network but cannot. It also
 // returns an error if the drive selected for a one-time boot is empty.
-func checkBoot(st *catalog.State, m *argonv1.Machine) error {
+func checkBoot(st *catalog.State, m *catalogv1.Machine) error {
 	s, once, about := m.GetSpec(), m.GetRun().GetBootOnce(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
 	switch {
 	case !resource.IsKnownEnum(once):

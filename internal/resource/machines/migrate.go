@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -23,7 +24,7 @@ func (s Service) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachine
 		return nil, resource.Invalidf("invalid migration timeout %v", req.GetTimeout().AsDuration())
 	}
 	timeout := cmp.Or(req.GetTimeout().AsDuration(), workload.DefaultMigrationTimeout)
-	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
 		to, err := migrationTarget(st, m, req.GetToServer())
 		if err != nil {
 			return err
@@ -42,7 +43,7 @@ func (s Service) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachine
 
 // migrationTarget returns the ID of the destination server, or an error that explains why the
 // machine cannot migrate.
-func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (string, error) {
+func migrationTarget(st *catalog.State, m *catalogv1.Machine, server string) (string, error) {
 	name := m.GetMeta().GetName()
 	if err := checkMigratable(st, m); err != nil {
 		return "", err
@@ -69,7 +70,7 @@ func migrationTarget(st *catalog.State, m *argonv1.Machine, server string) (stri
 }
 
 // checkMigratable returns an error if the machine cannot be live-migrated.
-func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
+func checkMigratable(st *catalog.State, m *catalogv1.Machine) error {
 	name, status := m.GetMeta().GetName(), m.GetStatus()
 	switch mig := m.GetAssignment().GetMigration(); {
 	case mig != nil:
@@ -103,7 +104,7 @@ func checkMigratable(st *catalog.State, m *argonv1.Machine) error {
 // CancelMigration returns once the cancellation is recorded. The migration may complete before the
 // cancellation takes effect, in which case the machine has moved.
 func (s Service) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
-	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *catalogv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
 			return resource.Errorf(resource.ReasonUnsuitable, "%s is not being migrated: it is on server %s",
 				resource.Object{Kind: "machine", Name: req.GetName()},

@@ -3,6 +3,7 @@ package machines
 import (
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -12,7 +13,7 @@ import (
 
 // PauseMachine pauses a machine's vCPUs. It returns once the request is recorded.
 func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequest) (*argonv1.PauseMachineResponse, error) {
-	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(st *catalog.State, m *catalogv1.Machine) error {
 		switch is := (resource.Object{Kind: "machine", Name: req.GetName()}); {
 		case !record.ToRunHere(m) || !record.HasGuest(m) || !record.Arrived(m):
 			return resource.Errorf(resource.ReasonNotRunning, "%s is not running, so it cannot be paused", is)
@@ -32,7 +33,7 @@ func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequ
 
 // UnpauseMachine continues a paused machine. It returns once the request is recorded.
 func (s Service) UnpauseMachine(ctx context.Context, req *argonv1.UnpauseMachineRequest) (*argonv1.UnpauseMachineResponse, error) {
-	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(_ *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(_ *catalog.State, m *catalogv1.Machine) error {
 		if !record.ToRun(m) {
 			return resource.Errorf(resource.ReasonNotRunning, "%s is %s, not paused",
 				resource.Object{Kind: "machine", Name: req.GetName()}, stateWord(m))
@@ -47,9 +48,9 @@ func (s Service) UnpauseMachine(ctx context.Context, req *argonv1.UnpauseMachine
 }
 
 // isPaused reports whether a user has paused a machine that should otherwise run.
-func isPaused(m *argonv1.Machine) bool { return m.GetRun().GetPaused() && record.ToRun(m) }
+func isPaused(m *catalogv1.Machine) bool { return m.GetRun().GetPaused() && record.ToRun(m) }
 
-func pausedError(m *argonv1.Machine) error {
+func pausedError(m *catalogv1.Machine) error {
 	name := m.GetMeta().GetName()
 	return resource.Errorf(resource.ReasonNotRunning, "%s is paused", resource.Object{Kind: "machine", Name: name}).
 		Suggest(resource.Remedy(resource.ActionResume, "machine", name))

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/images"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // This file validates a machine's architecture, hypervisor and direct kernel boot.
@@ -26,7 +27,7 @@ const maxCommandLine = 1023
 
 // setDefaultArchitecture chooses the architecture of a new machine whose request has none. The
 // disk image may be nil.
-func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *argonv1.Image) {
+func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *catalogv1.Image) {
 	if s.GetModel().GetArchitecture() != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
 		return
 	}
@@ -42,7 +43,7 @@ func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *arg
 
 // checkPlatform returns an error if the machine's architecture or hypervisor lacks something that
 // the machine needs.
-func checkPlatform(m *argonv1.Machine, hasFloppy bool) error {
+func checkPlatform(m *catalogv1.Machine, hasFloppy bool) error {
 	s, name := m.GetSpec(), m.GetMeta().GetName()
 	if err := hardware.CheckPlatform(s); err != nil {
 		return resource.Invalidf("machine %s: %w", name, err)
@@ -69,24 +70,12 @@ func checkBootOnce(s *argonv1.MachineSpec, device argonv1.BootFrom) error {
 	return hardware.CheckPlatform(s)
 }
 
-// planPlatformChange validates a change to an existing machine's architecture or kernel.
-func planPlatformChange(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
-	if architectureOf(old) != architectureOf(m) {
-		return resource.Invalidf("machine %s: the architecture cannot be changed: create another machine with the same volumes",
-			m.GetMeta().GetName())
-	}
-	if proto.Equal(old.GetSpec().GetDirectBoot(), m.GetSpec().GetDirectBoot()) {
-		return nil
-	}
-	return claimBootImages(st, txn, m)
-}
-
-func architectureOf(m *argonv1.Machine) argonv1.Architecture {
+func architectureOf(m *catalogv1.Machine) argonv1.Architecture {
 	return cmp.Or(m.GetSpec().GetModel().GetArchitecture(), record.X86)
 }
 
 // checkImages returns an error if one of the named images is known to be for another architecture.
-func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
+func checkImages(st *catalog.State, m *catalogv1.Machine, names ...string) error {
 	for _, name := range names {
 		if known := catalog.Named(&st.Images, name).GetArchitectures(); len(known) > 0 && !slices.Contains(known, architectureOf(m)) {
 			return resource.Invalidf("machine %s: image %s is for %s, not %s",
@@ -97,47 +86,39 @@ func checkImages(st *catalog.State, m *argonv1.Machine, names ...string) error {
 }
 
 // startsInPVGRUB reports whether a new machine is about to run PV GRUB with its image as the only disk.
-func startsInPVGRUB(req *argonv1.CreateMachineRequest) bool {
-	s := req.GetSpec()
+func startsInPVGRUB(s *argonv1.MachineSpec) bool {
 	return hardware.WantsXen(s.GetModel()) && hardware.XenMode(s.GetModel()) != hardware.XenHVM &&
-		!req.GetStopped() && s.GetDirectBoot() == nil && len(s.GetVolumeIds()) == 0 && req.GetCd() == ""
+		s.GetImage() != "" && s.GetDirectBoot() == nil && len(s.GetVolumeIds()) == 0 && s.GetCd() == ""
 }
 
 // checkXenBoot returns an error if a new machine's image is known not to boot with PV GRUB. It
-// returns a warning if the image cannot be inspected.
-func checkXenBoot(ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest) (warnings []string, err error) {
-	if !startsInPVGRUB(req) {
-		return nil, nil
+// warns if the image cannot be inspected.
+func checkXenBoot(ctx context.Context, w standard.Write, s *argonv1.MachineSpec) error {
+	if !startsInPVGRUB(s) {
+		return nil
 	}
-	st, err := env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	// Other errors, such as a missing Xen server, come first. This transaction is never committed.
-	if _, _, err := planMachine(env, st, env.Store.Txn(), req, false); err != nil || req.GetImage() == "" {
-		return nil, err
-	}
-	found, err := images.InspectForXen(ctx, env, st, catalog.Named(&st.Images, req.GetImage()))
+	found, err := images.InspectForXen(ctx, w.Env, w.State, catalog.Named(&w.State.Images, s.GetImage()))
 	var missing string
-	mode := hardware.XenMode(req.GetSpec().GetModel())
+	mode := hardware.XenMode(s.GetModel())
 	switch {
 	case err != nil:
-		return []string{fmt.Sprintf("boot check skipped: %v", err)}, nil
+		w.Warnf("boot check skipped: %v", err)
+		return nil
 	case mode == hardware.XenPV && found.GetLacksPvKernel(), mode == hardware.XenPVH && found.GetLacksPvhKernel():
 		missing = "kernel that supports this mode"
 	case found.GetLacksGrubConfig():
 		missing = "/boot/grub/grub.cfg for PV GRUB"
 	default:
-		return nil, nil
+		return nil
 	}
-	return nil, resource.Errorf(resource.ReasonUnsuitable,
+	return resource.Errorf(resource.ReasonUnsuitable,
 		"%s cannot boot in Xen mode %s, because it has no %s: use --xen-mode hvm or --kernel, or skip this check with --stopped",
-		resource.Object{Kind: "image", Name: req.GetImage()}, record.FormatEnum(mode), missing)
+		resource.Object{Kind: "image", Name: s.GetImage()}, record.FormatEnum(mode), missing)
 }
 
 // claimBootImages validates a machine's direct kernel boot. It adds the images to txn, so that the
 // transaction conflicts with their removal.
-func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) error {
+func claimBootImages(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
 	boot, name := m.GetSpec().GetDirectBoot(), m.GetMeta().GetName()
 	switch line := boot.GetCommandLine(); {
 	case boot == nil:
@@ -158,14 +139,14 @@ func claimBootImages(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) er
 			return resource.Invalidf("machine %s: image %s has the format %s: import the file with --format %s",
 				name, source, i.GetSourceFormat(), formats[n])
 		}
-		txn.Put(proto.CloneOf(i))
+		txn.Touch(i)
 	}
 	return checkImages(st, m, record.BootImages(m)...)
 }
 
 // acceptsDevices reports whether the platform of a running machine allows a change of its NICs, or of
 // its disks and media. The disk bus may impose further limits.
-func acceptsDevices(m *argonv1.Machine, nics, storage bool) bool {
+func acceptsDevices(m *catalogv1.Machine, nics, storage bool) bool {
 	model := m.GetSpec().GetModel()
 	if m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && hardware.XenMode(model) == hardware.XenHVM {
 		return !nics && !storage

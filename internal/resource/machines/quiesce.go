@@ -3,6 +3,7 @@ package machines
 import (
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -14,7 +15,7 @@ import (
 func (s Service) QuiesceMachine(
 	ctx context.Context, req *argonv1.QuiesceMachineRequest, stream resource.Sender[argonv1.QuiesceMachineResponse],
 ) error {
-	m, here, err := findWorkload(ctx, s.Env, req.GetName(), func(*argonv1.Machine) error { return nil })
+	m, here, err := findWorkload(ctx, s.Env, req.GetName(), func(*catalogv1.Machine) error { return nil })
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package machines
 import (
 	"maps"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -33,7 +34,7 @@ func checkScheduling(name string, s *argonv1.MachineSpec) error {
 
 // checkSchedulingChange rejects changes that a machine with a guest or saved memory cannot follow.
 // Placement relies on the spec describing the dedicated resources that the guest holds.
-func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *argonv1.Machine) error {
+func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *catalogv1.Machine) error {
 	was, is, name := old.GetSpec(), m.GetSpec(), m.GetMeta().GetName()
 	switch {
 	case !record.Active(m) && !record.KeepsMemory(m):
@@ -48,7 +49,7 @@ func checkSchedulingChange(l *placement.Ledgers, st *catalog.State, old, m *argo
 }
 
 // rejectTemplate returns an error if a machine is a template.
-func rejectTemplate(m *argonv1.Machine) error {
+func rejectTemplate(m *catalogv1.Machine) error {
 	if !m.GetSpec().GetTemplate() {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -16,100 +17,95 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
-// SetMachine returns once the change is recorded. The machine's agent then applies the settings
-// that can change while the machine is running.
-func (s Service) SetMachine(ctx context.Context, req *argonv1.SetMachineRequest) (*argonv1.SetMachineResponse, error) {
-	var later []string
-	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine) (err error) {
-		later, err = PlanUpdate(s.Env, st, txn, m, req)
-		return err
-	})
-	if err != nil {
-		return nil, err
+// keepSettings gives the spec of an update its canonical form, so that a spec which created a machine never changes it.
+func keepSettings(w standard.Write, old, m *catalogv1.Machine) {
+	had, s := old.GetSpec(), m.GetSpec()
+	if !w.Masks("spec.cpus") { // In an app's template, 0 is a valid setting, so the field is not declared as computed.
+		s.Cpus = cmp.Or(s.GetCpus(), had.GetCpus())
 	}
-	return &argonv1.SetMachineResponse{Machine: view, PendingRestart: later}, nil
+	s.Stopped = s.GetStopped() || s.GetTemplate()
+	s.Image, s.Storage = cmp.Or(s.GetImage(), had.GetImage()), cmp.Or(s.GetStorage(), had.GetStorage())
+	if architectureOf(old) == architectureOf(m) && (s.GetModel() != nil || had.GetModel() != nil) {
+		s.Model = cmp.Or(s.GetModel(), &argonv1.Model{})
+		s.Model.Architecture = had.GetModel().GetArchitecture()
+	}
+	if c := s.GetContainer(); c != nil && len(c.GetMounts()) == 0 {
+		c.Mounts = had.GetContainer().GetMounts()
+	}
+	if len(s.GetPorts()) == len(had.GetPorts()) && len(addedPorts(m, old)) == 0 {
+		s.Ports = had.GetPorts() // Their order has no meaning.
+	}
+	omitEmpty(s)
+	keepVolumes(w.State, w.State.Machines.Get(m.GetMeta().GetId()), had, s)
 }
 
-// PlanUpdate applies the requested changes to m and returns the settings that take effect only at the next start.
-func PlanUpdate(
-	env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest,
-) (later []string, err error) {
-	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	req = proto.CloneOf(req) // The steps modify it, and a conflict repeats them.
-	if err := setSpec(m.GetSpec(), req); err != nil {
-		return nil, err
+// update is the change of one machine.
+type update struct {
+	standard.Write
+	// had and want are the specs as clients see them.
+	had, want *argonv1.MachineSpec
+	// old is the stored record, and m is the record that replaces it.
+	old, m *catalogv1.Machine
+}
+
+// sets reports whether the update changes a field of the spec, or repeats its value explicitly.
+func (u update) sets(field string) bool { return u.Masks("spec."+field) || u.changes(field) }
+
+func (u update) changes(field string) bool { return !schema.EqualAt(u.had, u.want, field) }
+
+// planUpdate gives m its stored form. The agent then applies the settings that can change while the machine runs.
+func planUpdate(ctx context.Context, w standard.Write, shown, m *catalogv1.Machine) error {
+	st, old := w.State, w.State.Machines.Get(m.GetMeta().GetId())
+	u := update{Write: w, had: shown.GetSpec(), want: m.GetSpec(), old: old, m: m}
+	m.Spec = storedSpec(u.want)
+	m.Spec.VolumeIds, m.Spec.CloudInit = slices.Clone(old.GetSpec().GetVolumeIds()), proto.CloneOf(old.GetSpec().GetCloudInit())
+	if err := cmp.Or(checkSameMounts(subject(m), u.had, u.want), u.checkSettings()); err != nil {
+		return err
 	}
-	if err := editPorts(m, req); err != nil {
-		return nil, err
+	if err := u.setDevices(); err != nil {
+		return err
 	}
-	if err := checkSpec(name, m.GetSpec()); err != nil {
-		return nil, err
+	if err := u.updateVolumes(ctx); err != nil {
+		return err
 	}
-	if !proto.Equal(old.GetSpec().GetContainer(), m.GetSpec().GetContainer()) {
-		if err := setMachineApp(st, txn, old, m); err != nil {
-			return nil, err
+	if u.sets("machine_version") {
+		if err := setMachineVersion(st, m, u.want.GetMachineVersion()); err != nil {
+			return err
 		}
 	}
-	if m.GetRun().GetResume() != nil &&
-		(old.GetSpec().GetCpus() != m.GetSpec().GetCpus() ||
-			old.GetSpec().GetMemoryBytes() != m.GetSpec().GetMemoryBytes()) {
-		return nil, resource.Errorf(resource.ReasonSuspended,
-			"%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first",
-			resource.Object{Kind: "machine", Name: name})
+	if err := cmp.Or(planShareMounts(old, m), checkResize(st, old, m), checkSchedulingChange(w.Env.Ledgers, st, old, m)); err != nil {
+		return err
 	}
-	if err := setDevices(env, st, txn, m, req); err != nil {
-		return nil, err
+	w.Report.PendingRestart = apiview.PendingRestart(old, m)
+	switch {
+	case u.changes("stopped") && u.want.GetStopped():
+		return planStop(st, m, false)
+	case u.changes("stopped"):
+		after, _ := w.Txn.Preview(st) // It has the new volumes.
+		return planStart(w.Env, after, m, argonv1.BootFrom_BOOT_FROM_UNSPECIFIED)
+	case record.ToRun(m) && len(w.Report.PendingRestart) > 0:
+		return checkStartable(ctx, w, old, m)
 	}
-	if err := claimPorts(st, txn, old, m); err != nil {
-		return nil, err
+	return nil
+}
+
+func (u update) checkSettings() error {
+	switch {
+	case u.m.GetRun().GetResume() != nil && (u.changes("cpus") || u.changes("memory_bytes")):
+		return resource.Errorf(resource.ReasonSuspended,
+			"%s: cannot change vCPUs or memory before it resumes from saved memory: resume it first", subject(u.old))
+	case u.m.GetMeta().GetName() != u.old.GetMeta().GetName():
+		return resource.CheckRenamable(u.State, catalog.KindMachine, u.old.GetMeta())
 	}
-	if err := cmp.Or(planPlatformChange(st, txn, old, m),
-		checkPlatform(m, req.GetInsertFloppy() != "" || placement.HasFloppy(st, m))); err != nil {
-		return nil, err
-	}
-	if err := planShares(st, txn, old, m); err != nil {
-		return nil, err
-	}
-	if err := volumes.SetMachineReplicas(st, txn, m, req); err != nil {
-		return nil, err
-	}
-	if err := resource.SetLabels("machine", m.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
-		return nil, err
-	}
-	resource.SetProtection(m.GetMeta(), req.DeletionProtection)
-	if req.MachineVersion != nil {
-		if err := setMachineVersion(st, m, req.GetMachineVersion()); err != nil {
-			return nil, err
-		}
-	}
-	if to := req.GetNewName(); to != "" && to != name {
-		if err := resource.CheckRenamable(st, catalog.KindMachine, m.GetMeta()); err != nil {
-			return nil, err
-		}
-		if err := resource.CheckName("machine", to); err != nil {
-			return nil, err
-		}
-		if err := checkNameFree(st, to); err != nil {
-			return nil, err
-		}
-		m.Meta.Name = to
-	}
-	if err := cmp.Or(checkBoot(st, m), checkResize(st, old, m), checkSchedulingChange(env.Ledgers, st, old, m)); err != nil {
-		return nil, err
-	}
-	later = apiview.PendingRestart(old, m)
-	if !record.ToRun(m) || len(later) == 0 {
-		return later, nil
-	}
-	return later, checkPlaceable(env.Ledgers.Of(st), m)
+	return nil
 }
 
 // setMachineVersion pins a machine to a version of its machine type, or unpins it if the version is "".
-func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) error {
+func setMachineVersion(st *catalog.State, m *catalogv1.Machine, version string) error {
 	about := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
 	switch {
 	case !hardware.IsQEMUPC(m.GetSpec().GetModel()):
@@ -127,7 +123,7 @@ func setMachineVersion(st *catalog.State, m *argonv1.Machine, version string) er
 
 // checkResize returns an error if a running machine would grow beyond the free capacity of its
 // server, or would grow while it is migrating.
-func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
+func checkResize(st *catalog.State, old, m *catalogv1.Machine) error {
 	at, about := m.GetAssignment().GetServerId(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
 	hadCPUs, hadMemory := record.Resized(old)
 	cpus, memory := record.Resized(m)
@@ -144,117 +140,108 @@ func checkResize(st *catalog.State, old, m *argonv1.Machine) error {
 	return nil
 }
 
-// editPorts publishes and unpublishes ports.
-func editPorts(m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
-	name := m.GetMeta().GetName()
-	closed := map[bool][]uint32{false: req.GetUnpublish(), true: req.GetUnpublishUdp()}
-	for _, udp := range []bool{false, true} {
-		for _, port := range closed[udp] {
-			kept := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool {
-				return p.GetClusterPort() == port && p.GetUdp() == udp
-			})
-			if len(kept) == len(m.GetSpec().GetPorts()) {
-				return resource.Errorf(resource.ReasonUnsuitable, "%s: port %s is not published",
-					resource.Object{Kind: "machine", Name: name}, record.FormatPort(port, udp)).
-					Suggest(resource.Remedy(resource.ActionShow, "machine", name))
-			}
-			m.Spec.Ports = kept
-		}
-	}
-	m.Spec.Ports = append(m.Spec.Ports, req.GetPublish()...)
-	return nil
+// addedPorts returns the ports that m publishes and old does not.
+func addedPorts(old, m *catalogv1.Machine) []*argonv1.PublishedPort {
+	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool {
+		return slices.ContainsFunc(old.GetSpec().GetPorts(), func(had *argonv1.PublishedPort) bool { return proto.Equal(p, had) })
+	})
 }
 
 // claimPorts checks the ports that m publishes and old does not. old may be nil. The NICs must be complete.
-func claimPorts(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
-	added := slices.DeleteFunc(slices.Clone(m.GetSpec().GetPorts()), func(p *argonv1.PublishedPort) bool {
-		return slices.ContainsFunc(old.GetSpec().GetPorts(), func(had *argonv1.PublishedPort) bool { return proto.Equal(p, had) })
-	})
+func claimPorts(st *catalog.State, txn *catalog.Txn, old, m *catalogv1.Machine) error {
+	added := addedPorts(old, m)
 	if len(added) == 0 {
 		return nil
 	}
 	txn.Serialize(st.Revision) // Ports can overlap without being equal, so no claim protects them.
-	return cmp.Or(CheckPortsFree(st, m.GetMeta().GetName(), added), networks.CheckPortsRoutable(st, m))
+	return cmp.Or(CheckPortsFree(st, cmp.Or(old, m).GetMeta().GetName(), added), networks.CheckPortsRoutable(st, m))
 }
 
 // setDevices changes disks, NICs and firmware. On a running machine, all devices except the boot
 // device are hot-plugged or hot-unplugged.
-func setDevices(env *resource.Env, st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
-	old, name := st.Machines.Get(m.GetMeta().GetId()), m.GetMeta().GetName()
-	order, err := expandDiskList(st, old, req)
+func (u update) setDevices() error {
+	disks, err := u.diskChanges()
 	if err != nil {
 		return err
 	}
-	needsStop := changeThatNeedsStop(old, m, req)
-	drives := req.GetInsertCd()+req.GetInsertFloppy() != "" || req.GetEjectCd() || req.GetEjectFloppy()
-	nics, err := applyNetworkRequest(st, m, old, req)
-	if err != nil {
-		return err
-	}
-	if !changesDisks(req) && !nics && needsStop == "" && !drives {
+	needsStop, nics := u.changeThatNeedsStop(disks), u.changes("networks")
+	storage := disks.plugs() || u.sets("cd") || u.sets("floppy")
+	if !storage && !nics && needsStop == "" {
 		return nil
 	}
-	if err := resource.CheckFenced(st, old, "change the devices of machine "+name); err != nil {
+	if err := checkDevicesChangeable(u.State, u.old, needsStop, nics, storage); err != nil {
 		return err
 	}
-	if len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(req.GetDetach()) > 0 || req.GetBoot() != "") {
-		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes",
-			resource.Object{Kind: "machine", Name: name})
+	if isPlaced(u.m) { // The agent may not have recorded the active hardware yet.
+		u.m.Assignment.ActiveHardware = record.EffectiveHardware(u.old)
 	}
-	switch runs := m.GetAssignment().GetServerId() != ""; {
-	case record.KeepsMemory(m):
-		return resource.Errorf(resource.ReasonSuspended,
-			"%s is suspended or resuming from saved memory, so its devices cannot change: resume it first",
-			resource.Object{Kind: "machine", Name: name})
-	case record.Active(m) && needsStop != "":
-		return resource.Errorf(resource.ReasonRunning,
-			"%s is running or starting: %s can only be changed while it is stopped",
-			resource.Object{Kind: "machine", Name: name}, needsStop).
-			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
-	case runs && !record.ToRun(m):
-		return resource.Errorf(resource.ReasonBusy, "%s is stopping: wait until it has stopped",
-			resource.Object{Kind: "machine", Name: name})
-	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is being migrated or restarted: wait until it is running again",
-			resource.Object{Kind: "machine", Name: name})
-	case runs && !acceptsDevices(m, nics, drives || changesDisks(req)):
-		return resource.Errorf(resource.ReasonRunning,
-			"%s is running, and its hardware does not support hot-plugging this device",
-			resource.Object{Kind: "machine", Name: name}).
-			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
-	case runs: // record the active hardware now, in case the agent has not recorded it yet
-		m.Assignment.ActiveHardware = record.EffectiveHardware(old)
+	if err := u.setDisks(disks); err != nil {
+		return err
 	}
-	if needsStop != "" {
-		if err := addStateVolumes(env, st, txn, m, st.Volumes.Get(m.GetSpec().GetVolumeIds()[0])); err != nil {
+	if err := u.setMedia(); err != nil || !nics {
+		return err
+	}
+	return setNetworks(u.State, u.m, u.old)
+}
+
+func isPlaced(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }
+
+func (u update) setMedia() error {
+	if u.sets("cd") {
+		if err := changeMedium(u.Write, u.m, cd, u.want.GetCd()); err != nil {
 			return err
 		}
 	}
-	if err := setDrive(env, st, txn, m, cd, req.GetInsertCd(), req.GetEjectCd()); err != nil {
-		return err
+	if u.sets("floppy") {
+		if err := changeMedium(u.Write, u.m, floppy, u.want.GetFloppy()); err != nil {
+			return err
+		}
 	}
-	if err := setDrive(env, st, txn, m, floppy, req.GetInsertFloppy(), req.GetEjectFloppy()); err != nil {
-		return err
-	}
-	if err := setDisks(env, st, txn, m, req); err != nil {
-		return err
-	}
-	orderDisks(m, order)
-	if !nics {
+	if record.Active(u.m) {
 		return nil
 	}
-	return setNetworks(st, m, old)
+	return addStateVolumes(u.Write, u.m, u.State.Volumes.Get(u.old.GetSpec().GetVolumeIds()[0]))
+}
+
+// checkDevicesChangeable returns an error if a machine's state allows no change of its NICs or its storage.
+func checkDevicesChangeable(st *catalog.State, m *catalogv1.Machine, needsStop string, nics, storage bool) error {
+	name := m.GetMeta().GetName()
+	if err := resource.CheckFenced(st, m, "change the devices of machine "+name); err != nil {
+		return err
+	}
+	switch runs := isPlaced(m); {
+	case record.KeepsMemory(m):
+		return resource.Errorf(resource.ReasonSuspended,
+			"%s is suspended or resuming from saved memory, so its devices cannot change: resume it first",
+			subject(m))
+	case record.Active(m) && needsStop != "":
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running or starting: %s can only be changed while it is stopped",
+			subject(m), needsStop).
+			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	case runs && !record.ToRun(m):
+		return resource.Errorf(resource.ReasonBusy, "%s is stopping: wait until it has stopped",
+			subject(m))
+	case m.GetAssignment().GetMigration() != nil || m.GetAssignment().GetMove() != nil:
+		return resource.Errorf(resource.ReasonBusy, "%s is being migrated or restarted: wait until it is running again",
+			subject(m))
+	case runs && !acceptsDevices(m, nics, storage):
+		return resource.Errorf(resource.ReasonRunning,
+			"%s is running, and its hardware does not support hot-plugging this device",
+			subject(m)).
+			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
+	}
+	return nil
 }
 
 // changeThatNeedsStop names a change that a running machine cannot follow, or returns "".
-func changeThatNeedsStop(old, m *argonv1.Machine, req *argonv1.SetMachineRequest) string {
-	for _, f := range schema.Fields(m, schema.NeedsStop) {
-		if !f.Equal(old, m) {
+func (u update) changeThatNeedsStop(disks diskChanges) string {
+	for _, f := range schema.Fields(u.m, schema.NeedsStop) {
+		if !f.Equal(u.old, u.m) {
 			return f.Path
 		}
 	}
-	if req.GetBoot() != "" {
+	if disks.reorders {
 		return "the boot disk and the order of disks"
 	}
 	return ""

@@ -4,8 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -18,55 +17,8 @@ import (
 // a new NIC is hot-plugged and the old NIC is unplugged. The replacement makes every guest OS
 // request an address again.
 
-// applyNetworkRequest sets the interfaces that req asks for on m, and reports whether req changes
-// the networks.
-func applyNetworkRequest(st *catalog.State, m, old *argonv1.Machine, req *argonv1.SetMachineRequest) (bool, error) {
-	name := m.GetMeta().GetName()
-	switch whole := updatesField(req, "networks"); {
-	case len(req.GetJoinNetworks())+len(req.GetLeaveNetworks()) == 0:
-		return whole, nil
-	case whole:
-		return false, resource.Invalidf("machine %s: specify either the full list of networks or the networks to join and leave, not both", name)
-	}
-	var list []*argonv1.NetworkInterface
-	for _, n := range old.GetSpec().GetNetworks() {
-		list = append(list, proto.CloneOf(n))
-	}
-	joins := slices.Clone(req.GetJoinNetworks())
-	for _, left := range req.GetLeaveNetworks() {
-		is := func(n *argonv1.NetworkInterface) bool {
-			return networks.NetworkID(st, n.GetNetworkId()) == networks.NetworkID(st, left)
-		}
-		i := slices.IndexFunc(list, is)
-		if i < 0 {
-			return false, resource.Errorf(resource.ReasonUnsuitable, "%s is not in network %s",
-				resource.Object{Kind: "machine", Name: name}, left).
-				Suggest(resource.Remedy(resource.ActionShow, "machine", name))
-		}
-		again := slices.IndexFunc(joins, is)
-		if again >= 0 { // leaving and rejoining a network gives the interface a new address but keeps its position
-			if m.GetAssignment().GetServerId() == "" {
-				joins[again].Mac = cmp.Or(joins[again].GetMac(), list[i].GetMac())
-			}
-			list[i] = joins[again]
-			joins = slices.Delete(joins, again, again+1)
-			continue
-		}
-		list = slices.Delete(list, i, i+1)
-	}
-	for _, n := range joins {
-		id := networks.NetworkID(st, n.GetNetworkId())
-		if id != "" && slices.ContainsFunc(list, func(has *argonv1.NetworkInterface) bool { return has.GetNetworkId() == id }) {
-			return false, resource.Errorf(resource.ReasonExists, "%s is already in network %s",
-				resource.Object{Kind: "machine", Name: name}, n.GetNetworkId())
-		}
-	}
-	m.Spec.Networks = append(list, joins...)
-	return true, networks.CheckNetworks(name, m.GetSpec().GetNetworks())
-}
-
 // setNetworks joins the machine to the networks in its updated spec.
-func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
+func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 	is, had := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, old.GetSpec().GetNetworks()
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return resource.Invalidf("%s: no network interfaces (want 1-%d)", is, networks.MaxNetworks)
@@ -99,7 +51,7 @@ func setNetworks(st *catalog.State, m, old *argonv1.Machine) error {
 
 // hotplugNetworks gives each changed interface a MAC address that differs from those of the guest's
 // current NICs. The interface is then hot-plugged as a new NIC.
-func hotplugNetworks(st *catalog.State, m, old *argonv1.Machine) error {
+func hotplugNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
 	is := resource.Object{Kind: "machine", Name: name}
 	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
@@ -148,7 +100,7 @@ func matchInterface(requested *argonv1.NetworkInterface, place int, had []*argon
 
 // checkNetworksReachable returns an error if the machine's server cannot reach one of the machine's
 // networks.
-func checkNetworksReachable(st *catalog.State, m *argonv1.Machine) error {
+func checkNetworksReachable(st *catalog.State, m *catalogv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	is, on := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
 	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image/seed"
@@ -94,16 +95,12 @@ func GuardShares(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
 	guardNamed(txn, s.GetShares(), func(name string) proto.Message { return sharerecord.Named(st, name) })
 }
 
-// planShares validates the shares of a machine that is created or changed. old is nil for a new
-// machine.
-func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) error {
+// planShareMounts checks that cloud-init can mount the shares that have a path. old is nil for a new machine.
+func planShareMounts(old, m *catalogv1.Machine) error {
 	is, s := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()
-	if err := CheckShares(st, is, s, nil); err != nil {
-		return err
-	}
 	for _, use := range s.GetShares() {
 		mounted := func(had *argonv1.ShareMount) bool {
-			return had.GetName() == use.GetName() && had.GetPath() == use.GetPath()
+			return had.GetName() == use.GetName() && had.GetPath() == path.Clean(use.GetPath())
 		}
 		switch {
 		case use.GetPath() == "":
@@ -120,10 +117,6 @@ func planShares(st *catalog.State, txn *catalog.Txn, old, m *argonv1.Machine) er
 		case s.GetCloudInit() == nil && old == nil:
 			s.CloudInit = &argonv1.CloudInit{Revision: 1}
 		}
-	}
-	if old == nil || !slices.EqualFunc(old.GetSpec().GetShares(), s.GetShares(),
-		func(a, b *argonv1.ShareMount) bool { return proto.Equal(a, b) }) {
-		GuardShares(st, s, txn)
 	}
 	return nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -33,14 +31,6 @@ const (
 	minCheckpointEvery             = 10 * time.Second
 	maxCheckpoints                 = 32
 )
-
-// specOf returns the spec of req, allocating it if necessary.
-func specOf(req *argonv1.CreateMachineRequest) *argonv1.MachineSpec {
-	if req.Spec == nil {
-		req.Spec = &argonv1.MachineSpec{}
-	}
-	return req.Spec
-}
 
 // CompleteSpec fills in the defaults for a new machine that do not depend on the catalog.
 func CompleteSpec(s *argonv1.MachineSpec) {
@@ -148,23 +138,6 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	return hardware.Check(s.GetModel())
 }
 
-// setSpec copies the fields that a request updates to s. The disks are left to setDisks.
-func setSpec(s *argonv1.MachineSpec, req *argonv1.SetMachineRequest) error {
-	for _, path := range updatedPaths(req) {
-		switch field, _, _ := strings.Cut(path, "."); {
-		case path == "volume_ids":
-		case field == "cloud_init":
-			return resource.Invalidf("machine %s: cloud_init cannot be set with an update mask: use SetCloudInit", req.GetName())
-		default:
-			if err := schema.SetField(s.ProtoReflect(), req.GetSpec().ProtoReflect(), path); err != nil {
-				return resource.Invalidf("machine %s: %w", req.GetName(), err)
-			}
-		}
-	}
-	omitEmpty(s)
-	return nil
-}
-
 // omitEmpty unsets the messages in a spec that mean the same as no message.
 func omitEmpty(s *argonv1.MachineSpec) {
 	if proto.Size(s.GetModel()) == 0 {
@@ -176,17 +149,4 @@ func omitEmpty(s *argonv1.MachineSpec) {
 	if proto.Size(s.GetDirectBoot()) == 0 {
 		s.DirectBoot = nil
 	}
-}
-
-// updatesField reports whether req updates the given spec field.
-func updatesField(req *argonv1.SetMachineRequest, field string) bool {
-	return slices.Contains(updatedPaths(req), field)
-}
-
-// updatedPaths returns the paths of the spec fields that req updates.
-func updatedPaths(req *argonv1.SetMachineRequest) []string {
-	if req.UpdateMask == nil {
-		return schema.PopulatedPaths(req.GetSpec().ProtoReflect(), "")
-	}
-	return req.GetUpdateMask().GetPaths()
 }

@@ -3,10 +3,10 @@ package machines
 import (
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 )
 
 // CheckStored validates the spec of a stored virtual machine as the API would.
-func CheckStored(m *argonv1.Machine) error {
+func CheckStored(m *catalogv1.Machine) error {
 	return checkSpec(m.GetMeta().GetName(), proto.CloneOf(m.GetSpec()))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -34,9 +35,10 @@ func (s Service) ImportMachine(ctx context.Context, stream machineImport) error 
 		return err
 	}
 	req := first.GetMachine()
-	if req == nil || req.GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
+	if req == nil || req.GetSpec().GetImage() != "" || len(req.GetSpec().GetVolumeIds()) > 0 {
 		return resource.Invalidf("the first message of an import must describe the machine, without an image or volumes")
 	}
+	req.Spec = cmp.Or(req.GetSpec(), &argonv1.MachineSpec{})
 	if err := checkImport(ctx, s.Env, req); err != nil {
 		return err
 	}
@@ -55,14 +57,14 @@ func (s Service) ImportMachine(ctx context.Context, stream machineImport) error 
 		}
 	}()
 	if err != nil {
-		return fmt.Errorf("machine %s: %w", req.GetName(), err)
+		return fmt.Errorf("machine %s: %w", req.GetMeta().GetName(), err)
 	}
-	view, warnings, err := createImportedMachine(ctx, s.Env, s, req, given, report)
+	view, warnings, err := createImportedMachine(ctx, s.Env, req, given, report)
 	if err != nil {
 		return err
 	}
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMachine().GetMeta().GetId(),
-		req.GetName(), "machine-imported", "imported from disk files")
+	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, "machine", view.GetMeta().GetId(),
+		req.GetMeta().GetName(), "machine-imported", "imported from disk files")
 	return stream.Send(&argonv1.ImportMachineResponse{
 		Phase: "done", Machine: view, Warnings: resource.Texts(warnings), Hints: resource.Actionable(warnings...),
 	})
@@ -70,7 +72,7 @@ func (s Service) ImportMachine(ctx context.Context, stream machineImport) error 
 
 // checkImport validates an import request in advance, so that a bad request fails before the files
 // are uploaded.
-func checkImport(ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest) error {
+func checkImport(ctx context.Context, env *resource.Env, req *argonv1.Machine) error {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return err
@@ -79,26 +81,26 @@ func checkImport(ctx context.Context, env *resource.Env, req *argonv1.CreateMach
 		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has no disks: import on another server",
 			resource.Object{Kind: "server", Name: resource.ServerName(st, env.ServerID)})
 	}
-	if err := resource.CheckName("machine", req.GetName()); err != nil {
+	if err := resource.CheckName("machine", req.GetMeta().GetName()); err != nil {
 		return err
 	}
-	if err := checkNameFree(st, req.GetName()); err != nil {
+	if err := checkNameFree(st, req.GetMeta().GetName()); err != nil {
 		return err
 	}
-	if v, ok := resource.ByName(&st.Volumes, req.GetName()); ok {
+	if v, ok := resource.ByName(&st.Volumes, req.GetMeta().GetName()); ok {
 		return volumes.NameConflict(st, v)
 	}
-	if err := CheckPortsFree(st, req.GetName(), req.GetSpec().GetPorts()); err != nil {
+	if err := CheckPortsFree(st, req.GetMeta().GetName(), req.GetSpec().GetPorts()); err != nil {
 		return err
 	}
-	_, err = volumes.CheckReplicas(req.GetName(), req.GetReplicas())
+	_, err = volumes.CheckReplicas(req.GetMeta().GetName(), req.GetSpec().GetReplicas())
 	return err
 }
 
 // receiveDisks receives all files. The caller must close the results, even on error. The machine
 // description in the first OVA fills in the fields that req leaves unset.
 func receiveDisks(
-	ctx context.Context, env *resource.Env, stream machineImport, req *argonv1.CreateMachineRequest,
+	ctx context.Context, env *resource.Env, stream machineImport, req *argonv1.Machine,
 	report func(image.Progress),
 ) ([]*image.Received, error) {
 	in := &filesReader{stream: stream}
@@ -126,7 +128,7 @@ func receiveDisks(
 		if disks += len(g.Disks()); disks > resource.MaxDisks {
 			return given, resource.Invalidf("too many disks: %d (limit %d)", disks, resource.MaxDisks)
 		}
-		applyHints(req, images.MachineHints(g.Hints))
+		applyHints(req.GetSpec(), images.MachineHints(g.Hints))
 		inheritNICs(env.CachedState(ctx), req.GetSpec(), g)
 		req.Spec.Model = hardware.Merge(g.Model, req.GetSpec().GetModel())
 		hardware.InheritUUID(req.GetSpec(), g.UUID)
@@ -202,9 +204,9 @@ func (r *filesReader) Read(p []byte) (int, error) {
 
 // createImportedMachine creates and fills the volumes, and then creates the machine.
 func createImportedMachine(
-	ctx context.Context, env *resource.Env, s Service, req *argonv1.CreateMachineRequest, given []*image.Received,
+	ctx context.Context, env *resource.Env, req *argonv1.Machine, given []*image.Received,
 	report func(image.Progress),
-) (*argonv1.MachineView, []*argonv1.Hint, error) {
+) (*argonv1.Machine, []*argonv1.Hint, error) {
 	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -222,7 +224,7 @@ func createImportedMachine(
 			}
 			report(image.Progress{Phase: "checking"})
 			if model := req.GetSpec().GetModel(); hardware.IsQEMUPC(model) { // The check knows no other board.
-				warnings = append(warnings, env.BootChecker.Check(ctx, req.GetName(), hardware.Bus(model), uris)...)
+				warnings = append(warnings, env.BootChecker.Check(ctx, req.GetMeta().GetName(), hardware.Bus(model), uris)...)
 			}
 			return nil
 		})
@@ -231,10 +233,10 @@ func createImportedMachine(
 		for _, v := range disks {
 			ctx = resource.Pin(ctx, catalog.KindVolume, v.GetMeta())
 		}
-		req.Spec.VolumeIds, req.Replicas = resource.NamesOf(disks), 0
-		var res *argonv1.CreateMachineResponse
-		if res, err = s.createMachine(ctx, req, true); err == nil {
-			return res.GetMachine(), append(warnings, resource.PlainHints(res.GetWarnings())...), nil
+		req.Spec.VolumeIds, req.Spec.Replicas = resource.NamesOf(disks), 0
+		var more []string
+		if req, more, err = create(ctx, env, rules(true), req); err == nil {
+			return req, append(warnings, resource.PlainHints(more)...), nil
 		}
 	}
 	return nil, nil, errors.Join(err, dropVolumes(ctx, env, disks))
@@ -242,24 +244,24 @@ func createImportedMachine(
 
 // createVolumes creates one volume for each disk, named after the machine.
 func createVolumes(
-	ctx context.Context, env *resource.Env, req *argonv1.CreateMachineRequest, given []*image.Received,
-) ([]*argonv1.Volume, error) {
+	ctx context.Context, env *resource.Env, req *argonv1.Machine, given []*image.Received,
+) ([]*catalogv1.Volume, error) {
 	run, err := volumes.CurrentDaemonRun(ctx, env)
 	if err != nil {
 		return nil, err
 	}
-	var disks []*argonv1.Volume
+	var disks []*catalogv1.Volume
 	err = env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		disks = nil
 		for _, g := range given {
 			for _, size := range g.Disks() {
-				name := req.GetName()
+				name := req.GetMeta().GetName()
 				if n := len(disks); n > 0 {
 					name = fmt.Sprintf("%.60s-%d", name, n+1)
 				}
 				want := volumes.CreateOptions{
-					Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetReplicas(),
-					Storage: req.GetStorage(), Untrusted: true, TemporaryFor: run,
+					Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetSpec().GetReplicas(),
+					Storage: req.GetSpec().GetStorage(), Untrusted: true, TemporaryFor: run,
 				}
 				v, err := volumes.PlanCreate(env, st, txn, want)
 				if err != nil {
@@ -307,7 +309,7 @@ func copying(report func(image.Progress)) func(image.Progress) {
 // withAttached attaches a volume on this server and runs the callback. The callback's context is
 // canceled if the attachment ends.
 func withAttached(
-	ctx context.Context, env *resource.Env, v *argonv1.Volume, do func(ctx context.Context, uri string) error,
+	ctx context.Context, env *resource.Env, v *catalogv1.Volume, do func(ctx context.Context, uri string) error,
 ) error {
 	volume := v.GetMeta().GetName()
 	c, err := env.Volumes.Connect(ctx, v.GetMeta().GetId())
@@ -338,14 +340,14 @@ func withAttached(
 }
 
 // dropVolumes removes the volumes that a failed import created.
-func dropVolumes(ctx context.Context, env *resource.Env, disks []*argonv1.Volume) error {
+func dropVolumes(ctx context.Context, env *resource.Env, disks []*catalogv1.Volume) error {
 	if len(disks) == 0 {
 		return nil
 	}
 	return env.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		for _, created := range disks {
 			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && volumes.MachineUsing(st, v) == nil {
-				volumes.PlanRemove(env, st, txn, v)
+				volumes.PlanRemove(st, txn, v)
 			}
 		}
 		return nil
@@ -353,7 +355,7 @@ func dropVolumes(ctx context.Context, env *resource.Env, disks []*argonv1.Volume
 }
 
 // warnOfDirectBoot sends a warning if the machine boots a kernel that is not on its disks.
-func warnOfDirectBoot(m *argonv1.Machine, stream resource.Sender[argonv1.ExportMachineResponse]) error {
+func warnOfDirectBoot(m *catalogv1.Machine, stream resource.Sender[argonv1.ExportMachineResponse]) error {
 	if m.GetSpec().GetDirectBoot() == nil {
 		return nil
 	}
@@ -387,7 +389,7 @@ func (s Service) ExportMachine(
 	} else if n > 0 {
 		ids = ids[n-1 : n]
 	}
-	var disks []*argonv1.Volume
+	var disks []*catalogv1.Volume
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists",
@@ -428,7 +430,7 @@ func (s Service) ExportMachine(
 
 // withAllAttached is like withAttached, for several volumes.
 func withAllAttached(
-	ctx context.Context, env *resource.Env, disks []*argonv1.Volume, before []string,
+	ctx context.Context, env *resource.Env, disks []*catalogv1.Volume, before []string,
 	do func(ctx context.Context, uris []string) error,
 ) error {
 	if len(disks) == 0 {

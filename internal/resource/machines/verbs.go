@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -49,7 +50,7 @@ func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequ
 
 // RestartMachine restarts a machine. It returns once the request is recorded.
 func (s Service) RestartMachine(ctx context.Context, req *argonv1.RestartMachineRequest) (*argonv1.RestartMachineResponse, error) {
-	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *argonv1.Machine) error {
+	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *catalogv1.Machine) error {
 		name := m.GetMeta().GetName()
 		switch {
 		case record.KeepsMemory(m):
@@ -108,7 +109,7 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 		return nil, err
 	}
 	defer remove()
-	var made *argonv1.Machine
+	var made *catalogv1.Machine
 	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		made, err = planCopy(ctx, s.Env, st, txn, req, snapshot)
 		return err
@@ -139,7 +140,7 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 // of the source machine's disks.
 func planCopy(
 	ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, req *argonv1.CopyMachineRequest, snapshot string,
-) (*argonv1.Machine, error) {
+) (*catalogv1.Machine, error) {
 	source, err := virtualMachine(st, req.GetName())
 	if err != nil {
 		return nil, err
@@ -148,14 +149,12 @@ func planCopy(
 	if err := checkNameFree(st, name); err != nil {
 		return nil, err
 	}
-	m := newMachine(env, st, name, source.GetSpec(), req.GetStopped())
+	m := New(st.NewMeta(name), source.GetSpec(), req.GetStopped(), env.Now())
 	m.MachineVersion = source.GetMachineVersion()
 	resource.InheritLabels(m.GetMeta(), source.GetMeta())
 	m.Spec.Ports, m.Spec.Template, m.Spec.SystemUuid = nil, false, ""
-	GuardSecrets(st, m.GetSpec(), txn)
-	GuardShares(st, m.GetSpec(), txn)
 	m.Spec.Networks = networks.CloneInterfaces(source.GetSpec().GetNetworks())
-	if err := planNICs(st, txn, m); err != nil {
+	if err := planNICs(st, m); err != nil {
 		return nil, err
 	}
 	for i, id := range record.DesiredDisks(source) {
@@ -177,12 +176,19 @@ func planCopy(
 		}
 		m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
 	}
-	txn.Create(m)
-	if err := firewall.InheritDenyRules(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
+	if err := putClone(ctx, standard.Write{Env: env, State: st, Txn: txn}, source, m); err != nil {
 		return nil, err
 	}
 	if req.GetStopped() {
 		return m, nil
 	}
 	return m, checkPlaceable(env.Ledgers.Of(st), m)
+}
+
+// putClone adds a clone and its firewall rules to a transaction.
+func putClone(ctx context.Context, w standard.Write, source, m *catalogv1.Machine) error {
+	if err := w.Put(ctx, Kind(), nil, m); err != nil {
+		return err
+	}
+	return firewall.InheritDenyRules(ctx, w, source, m)
 }

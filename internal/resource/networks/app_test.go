@@ -14,8 +14,8 @@ import (
 func TestErrorsNameApps(t *testing.T) {
 	st, n := resourcetest.NewState("a"), &catalogv1.Network{Meta: &argonv1.Meta{Id: "N", Name: "shop"}}
 	st.Networks.Put("N", n)
-	st.Apps.Put("G", &argonv1.App{Meta: &argonv1.Meta{Id: "G", Name: "api"}})
-	st.Machines.Put("M", &argonv1.Machine{
+	st.Apps.Put("G", &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "api"}})
+	st.Machines.Put("M", &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "api-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "api"},
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "N"}}},
 	})

@@ -270,7 +270,7 @@ func describeBridges(st *catalog.State) string {
 
 // CheckPortsRoutable returns an error if a machine has published ports but the servers do not know
 // its IP address, and so cannot forward to it.
-func CheckPortsRoutable(st *catalog.State, m *argonv1.Machine) error {
+func CheckPortsRoutable(st *catalog.State, m *catalogv1.Machine) error {
 	if err := checkClientIP(st, resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()); err != nil {
 		return err
 	}

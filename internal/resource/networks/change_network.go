@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -79,7 +78,7 @@ func checkChanged(st *catalog.State, old, n *catalogv1.Network) error {
 }
 
 // requestedAddresses returns the addresses that an app's template requests in a network.
-func requestedAddresses(app *argonv1.App, n *catalogv1.Network) (list []netip.Addr) {
+func requestedAddresses(app *catalogv1.App, n *catalogv1.Network) (list []netip.Addr) {
 	for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
 		for _, text := range nic.GetAddresses() {
 			if a, err := netip.ParseAddr(text); err == nil && nic.GetNetworkId() == n.GetMeta().GetId() {

@@ -159,7 +159,7 @@ func sameFamily(a, b *catalogv1.FloatingIP) bool {
 
 // unreachable explains why a floating IP cannot be forwarded to a machine as it is currently
 // configured, or returns "" if it can.
-func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *argonv1.Machine) string {
+func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *catalogv1.Machine) string {
 	for _, text := range a.GetSpec().GetIps() {
 		ip, _ := netip.ParseAddr(text)
 		i, _ := record.FloatingIPBackend(ip, m)
@@ -177,7 +177,7 @@ func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *argonv1.Machine)
 
 // CheckFloatingIPsRoutable rejects a change of a machine's networks that would make it unreachable
 // for one of its floating IPs.
-func CheckFloatingIPsRoutable(st *catalog.State, m *argonv1.Machine) error {
+func CheckFloatingIPsRoutable(st *catalog.State, m *catalogv1.Machine) error {
 	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		if why := unreachable(st, a, m); why != "" {
 			return resource.Errorf(resource.ReasonInUse,
@@ -270,6 +270,9 @@ func checkReleasable(st *catalog.State, a *catalogv1.FloatingIP) error {
 
 // deleteFloatingIP keeps the record, without a target, for as long as a server may answer for the addresses.
 func deleteFloatingIP(_ context.Context, w standard.Write, a *catalogv1.FloatingIP) error {
+	if a.GetRemoving() {
+		return nil
+	}
 	err := requestRelease(w.State, w.Txn, a, a)
 	a.Removing, a.Spec.To = len(a.GetPendingReleases()) > 0, nil
 	return err

@@ -14,7 +14,7 @@ import (
 func TestCheckReleasable(t *testing.T) {
 	for server, want := range map[string]connect.Code{"a": 0, "": 0, "removed": 0, "b": connect.CodeFailedPrecondition} {
 		st := resourcetest.NewState("a")
-		st.Machines.Put("M", &argonv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &argonv1.Assignment{ServerId: server}})
+		st.Machines.Put("M", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: server}})
 		a := &catalogv1.FloatingIP{Meta: &argonv1.Meta{Name: "site"}, Spec: &argonv1.FloatingIPSpec{To: &argonv1.FloatingIPTarget{MachineId: "M"}}}
 		resourcetest.WantError(t, checkReleasable(st, a), want, "[CONFIRM_OFF server b]")
 	}

@@ -97,7 +97,7 @@ func checkMACNotReserved(st *catalog.State, workload string, nic *argonv1.Networ
 }
 
 // otherApp describes the first of the apps that is not the named workload, or returns "" if there is none.
-func otherApp(st *catalog.State, workload string, list iter.Seq[*argonv1.App]) string {
+func otherApp(st *catalog.State, workload string, list iter.Seq[*catalogv1.App]) string {
 	for app := range list {
 		if !st.Owns(app) || app.GetMeta().GetName() != workload {
 			return resource.Describe(st, record.AppNoun(app), app)
@@ -123,7 +123,7 @@ func ClearDuplicateMACs(st *catalog.State, list []*argonv1.NetworkInterface) (wa
 
 // JoinNetworks resolves the networks of a machine's interfaces to IDs, and allocates addresses
 // where none were requested.
-func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
+func JoinNetworks(st *catalog.State, m *catalogv1.Machine) error {
 	nics := m.GetSpec().GetNetworks()
 	for _, i := range nics {
 		if i.NetworkId = NetworkID(st, i.GetNetworkId()); i.GetNetworkId() != "" && tenancy.Network(st, i.GetNetworkId()) == nil {
@@ -147,14 +147,14 @@ func JoinNetworks(st *catalog.State, m *argonv1.Machine) error {
 }
 
 // addressUsers returns the machines that have an address in a network, or list it as an allowed IP.
-func addressUsers(st *catalog.State, n *catalogv1.Network, a netip.Addr) []*argonv1.Machine {
+func addressUsers(st *catalog.State, n *catalogv1.Network, a netip.Addr) []*catalogv1.Machine {
 	id := n.GetMeta().GetId()
 	return slices.AppendSeq(workload.SharingAddress(st, id, a), st.MachinesWithAddress(id, a.String()))
 }
 
 // addresses returns one IP address for the machine in each subnet of a network. It uses the
 // requested address if there is one, and otherwise picks a free address.
-func addresses(st *catalog.State, m *argonv1.Machine, n *catalogv1.Network, asked []string) (list []string, err error) {
+func addresses(st *catalog.State, m *catalogv1.Machine, n *catalogv1.Network, asked []string) (list []string, err error) {
 	is, of := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, n.GetMeta().GetName()
 	owner := func(a netip.Addr) string {
 		for _, other := range addressUsers(st, n, a) {
@@ -233,9 +233,9 @@ func NetworkID(st *catalog.State, name string) string {
 
 // CheckTemplateNICs applies the rules for a machine's addresses to the instance template of an app,
 // whose network IDs must be resolved. It converts the requested addresses to canonical form.
-func CheckTemplateNICs(st *catalog.State, app *argonv1.App) error {
+func CheckTemplateNICs(st *catalog.State, app *catalogv1.App) error {
 	// The app's first instance may already have the requested addresses.
-	instance := &argonv1.Machine{Meta: &argonv1.Meta{Name: app.GetMeta().GetName()}}
+	instance := &catalogv1.Machine{Meta: &argonv1.Meta{Name: app.GetMeta().GetName()}}
 	first := catalog.NamedIn(&st.Machines, st.Project(), appplan.Name(app, 1))
 	if first.GetInstanceOf().GetAppId() == app.GetMeta().GetId() {
 		instance.Meta.Id = first.GetMeta().GetId()
@@ -267,7 +267,7 @@ func CheckTemplateNICs(st *catalog.State, app *argonv1.App) error {
 	return nil
 }
 
-func errMACInUse(st *catalog.State, machine string, user *argonv1.Machine, nic *argonv1.NetworkInterface) error {
+func errMACInUse(st *catalog.State, machine string, user *catalogv1.Machine, nic *argonv1.NetworkInterface) error {
 	return resource.Errorf(resource.ReasonInUse, "%s: %s has MAC address %s: choose another address",
 		resource.Object{Kind: "machine", Name: machine}, resource.Describe(st, "machine", user), nic.GetMac())
 }

@@ -31,7 +31,7 @@ func TestNICOptions(t *testing.T) {
 	for name, spec := range map[string]string{"shop": `overlay {subnets: "10.7.0.0/24"}`, "lan": `bridged {bridge: "br0"}`} {
 		st.Networks.Put(name, &catalogv1.Network{Meta: &argonv1.Meta{Id: name, Name: name}, Spec: fromText(t, &argonv1.NetworkSpec{}, spec)})
 	}
-	st.Machines.Put("M", fromText(t, &argonv1.Machine{}, `meta {id: "M" name: "db"}
+	st.Machines.Put("M", fromText(t, &catalogv1.Machine{}, `meta {id: "M" name: "db"}
 		spec {networks {network_id: "shop" mac: "52:54:00:00:00:0a" addresses: "10.7.0.3" allowed_ips: "10.7.0.100"}}`))
 	st = st.Relink()
 	const ok, grant = "accepted", "needs a grant"
@@ -55,7 +55,7 @@ func TestNICOptions(t *testing.T) {
 		{"shop", `trunk_vlans: 10`, "requires a bridged network"},
 		{"lan", `trunk_vlans: 4095`, "invalid trunk VLAN"},
 	} {
-		m := fromText(t, &argonv1.Machine{}, fmt.Sprintf(`meta {id: "W" name: "web"} spec {networks {network_id: %q %s}}`, tc.network, tc.nic))
+		m := fromText(t, &catalogv1.Machine{}, fmt.Sprintf(`meta {id: "W" name: "web"} spec {networks {network_id: %q %s}}`, tc.network, tc.nic))
 		got := ok
 		if err := cmp.Or(CheckNetworks("web", m.GetSpec().GetNetworks()), JoinNetworks(st, m)); err != nil {
 			got = err.Error()

@@ -1,4 +1,4 @@
-// Package reference finds and rewrites the references between resources in create requests and backups.
+// Package reference finds and rewrites the references between resources in documents and backups.
 package reference
 
 import (
@@ -6,7 +6,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
-	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Reference is a reference from a request to another resource.
@@ -14,23 +13,8 @@ type Reference struct {
 	Kind, Name, Field string
 }
 
-// referenceFields maps the full name of each field that refers to a resource to the resource's
-// kind, unless the schema declares it.
-var referenceFields = map[protoreflect.FullName]string{
-	"argon.v1.NetworkInterface.network_id":         catalog.KindNetwork,
-	"argon.v1.MachineSpec.volume_ids":              catalog.KindVolume,
-	"argon.v1.Container.image_id":                  "app image",
-	"argon.v1.ShareMount.name":                     "share",
-	"argon.v1.ShareSpec.network_id":                catalog.KindNetwork,
-	"argon.v1.SecretRef.name":                      catalog.KindSecret,
-	"argon.v1.CreateMachineRequest.image":          catalog.KindImage,
-	"argon.v1.CreateVolumeRequest.image":           catalog.KindImage,
-	"argon.v1.DirectBoot.kernel":                   catalog.KindImage,
-	"argon.v1.DirectBoot.initrd":                   catalog.KindImage,
-	"argon.v1.CreateMachineRequest.on":             catalog.KindServer,
-	"argon.v1.CreateVolumeRequest.on":              catalog.KindServer,
-	"argon.v1.CreateVolumeRequest.snapshot_volume": catalog.KindVolume,
-}
+// AppImage is the kind of a reference to a container image, which may also name a file or a tag in a registry.
+const AppImage = "app image"
 
 // All returns the resources that a request refers to.
 func All(m proto.Message) (list []Reference) {
@@ -46,9 +30,9 @@ func Rename(m proto.Message, names func(Reference) string) {
 
 func walk(m protoreflect.Message, path string, found func(r Reference, set func(string))) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		kind, refers := referenceFields[f.FullName()]
-		if declared := schema.RefersTo(f); declared != nil {
-			kind, refers = declared.GetKind(), true
+		kind, refers := schema.RefersTo(f).GetKind(), schema.RefersTo(f) != nil
+		if f.FullName() == "argon.v1.Container.image_id" {
+			kind = AppImage
 		}
 		at := path + f.JSONName()
 		switch {
@@ -58,7 +42,7 @@ func walk(m protoreflect.Message, path string, found func(r Reference, set func(
 			}
 		case refers:
 			found(Reference{kind, v.String(), at}, func(s string) { m.Set(f, protoreflect.ValueOfString(s)) })
-		case f.Message() == nil || f.IsMap():
+		case f.Message() == nil || f.IsMap() || f.Name() == "status":
 		case f.IsList():
 			for i := range v.List().Len() {
 				walk(v.List().Get(i).Message(), at+".", found)

@@ -10,6 +10,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
 	"github.com/argon-cluster/argon/client"
@@ -64,8 +65,8 @@ func DescribeHint(h *argonv1.Hint) string {
 
 // PutVolume adds a 10 GiB volume with in-sync replicas on the given disks, each written as
 // SERVER/DISK.
-func PutVolume(st *catalog.State, name string, disks ...string) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10 << 30, Epoch: 1, DesiredReplicas: uint32(len(disks))}
+func PutVolume(st *catalog.State, name string, disks ...string) *catalogv1.Volume {
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10 << 30, Epoch: 1, DesiredReplicas: uint32(len(disks))}
 	for i, at := range disks {
 		server, disk, _ := strings.Cut(at, "/")
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: server, Disk: disk, State: InSync})

@@ -69,12 +69,11 @@ func plan(ctx context.Context, w standard.Write, old, s *catalogv1.Secret) error
 			return err
 		}
 	}
-	updateApps(w, s)
-	return nil
+	return updateApps(ctx, w, s)
 }
 
 // updateApps gives the latest version of a secret to the apps that use it.
-func updateApps(w standard.Write, s *catalogv1.Secret) {
+func updateApps(ctx context.Context, w standard.Write, s *catalogv1.Secret) error {
 	w.Report.UpdatedApps = map[string]uint32{}
 	for old := range w.State.AppsWith(s.GetMeta().GetName()) {
 		app := withLatest(w.State, old, s, timestamppb.New(w.Env.Now()))
@@ -82,11 +81,14 @@ func updateApps(w standard.Write, s *catalogv1.Secret) {
 			continue
 		}
 		w.MarkChanged()
-		w.Txn.Put(app)
+		if err := w.Put(ctx, apps.Kind(), old, app); err != nil {
+			return err
+		}
 		if app.GetSpec().GetJob() == nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 			w.Report.UpdatedApps[app.GetMeta().GetName()] = app.GetRevision()
 		}
 	}
+	return nil
 }
 
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
@@ -132,7 +134,7 @@ const keptValues = 8
 // withLatest returns a new revision of the app, updated to use the secret's latest version. It
 // returns nil if the app already uses that version. An app that was rolled back may still use an
 // older version.
-func withLatest(st *catalog.State, app *argonv1.App, s *catalogv1.Secret, now *timestamppb.Timestamp) *argonv1.App {
+func withLatest(st *catalog.State, app *catalogv1.App, s *catalogv1.Secret, now *timestamppb.Timestamp) *catalogv1.App {
 	app = proto.CloneOf(app)
 	old := proto.CloneOf(app.GetSpec())
 	for _, use := range app.GetSpec().GetTemplate().GetContainer().GetSecrets() {

@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -23,10 +24,10 @@ func TestMayRemoveServer(t *testing.T) {
 	}
 	alive := func(st *catalog.State) { st.Leases.Put("A", &argonv1.Lease{}) }
 	machine := func(st *catalog.State) {
-		st.Machines.Put("M", &argonv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &argonv1.Assignment{ServerId: "A"}})
+		st.Machines.Put("M", &catalogv1.Machine{Meta: &argonv1.Meta{Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"}})
 	}
 	sole := func(st *catalog.State) {
-		st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Replicas: []*argonv1.Replica{
+		st.Volumes.Put("V", &catalogv1.Volume{Meta: &argonv1.Meta{Name: "data"}, Replicas: []*argonv1.Replica{
 			{Id: 1, ServerId: "A", State: resourcetest.InSync}, {Id: 2, ServerId: "B", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC},
 		}})
 	}
@@ -39,7 +40,7 @@ func TestMayRemoveServer(t *testing.T) {
 	// The other in-sync replica is on a server that was just removed.
 	gone := func(st *catalog.State) { both(st); st.Volumes.Get("V").Replicas[1].ServerId = "X" }
 	image := func(st *catalog.State) {
-		st.Images.Put("I", &argonv1.Image{Meta: &argonv1.Meta{Name: "debian"}, Copies: []*argonv1.ImageCopy{
+		st.Images.Put("I", &catalogv1.Image{Meta: &argonv1.Meta{Name: "debian"}, Copies: []*argonv1.ImageCopy{
 			{ServerId: "A", Ready: true}, {ServerId: "B"}, {ServerId: "X", Ready: true},
 		}})
 	}
@@ -115,7 +116,7 @@ func TestMayDrain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			st := catalog.NewState()
-			st.Volumes.Put("V", &argonv1.Volume{
+			st.Volumes.Put("V", &catalogv1.Volume{
 				Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: 1 << 30, DesiredReplicas: 2, Epoch: 3,
 				Attachment: &argonv1.Attachment{ServerId: "B"},
 				Replicas:   []*argonv1.Replica{{Id: 1, ServerId: "A", State: resourcetest.InSync}, {Id: 2, ServerId: "B", State: resourcetest.InSync}},

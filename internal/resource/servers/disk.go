@@ -3,6 +3,7 @@ package servers
 import (
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
@@ -64,5 +65,5 @@ func stranded(st *catalog.State, next *argonv1.Server, d *argonv1.Disk) []string
 	id, after := next.GetMeta().GetId(), st.Clone()
 	after.Servers.Put(id, next)
 	return resource.MapViews(after, placement.Stranded(after, id, record.DiskName(d)),
-		func(_ *catalog.State, v *argonv1.Volume) string { return record.QualifiedName(v) })
+		func(_ *catalog.State, v *catalogv1.Volume) string { return record.QualifiedName(v) })
 }

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -237,7 +238,7 @@ func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed
 }
 
 // reachable reports whether a recorded replica exists on a working disk of a live server.
-func (a adoption) reachable(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (a adoption) reachable(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	id := r.GetServerId()
 	measured := a.st.Usage.Get(id) == nil || placement.ReplicaUsage(a.st, v, r) != nil
 	return placement.Alive(a.st, id) && !record.OnBadDisk(a.st.Servers.Get(id), r) && measured

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,7 +32,7 @@ func TestAdoptionOfAnotherServersDisk(t *testing.T) {
 		"its server still uses it": {func(st *catalog.State, _ *argonv1.AddDiskResponse) { st.Leases.Put("a", &argonv1.Lease{}) }, "server a still uses it", 0},
 		"the volume is unknown":    {func(st *catalog.State, _ *argonv1.AddDiskResponse) { st.Volumes.Delete("v") }, "left untouched", 0},
 		"the base image follows": {func(st *catalog.State, disk *argonv1.AddDiskResponse) {
-			st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}})
+			st.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}})
 			st.Volumes.Get("v").Base, disk.Replicas[0].Based = &argonv1.Base{ImageId: "i"}, true
 		}, "once image i has been copied", 2},
 		"a confined server": {confine, "not trusted to adopt", 0},

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -191,7 +192,7 @@ func isLocal(volumes []string) string {
 
 // replicaFits reports whether a live server that is not being drained already has a replica of the
 // volume, or could take a new one.
-func replicaFits(st *catalog.State, v *argonv1.Volume) bool {
+func replicaFits(st *catalog.State, v *catalogv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		s := st.Servers.Get(r.GetServerId())
 		if s != nil && s.GetDrain() == nil && !record.BeingRemoved(r) && placement.Alive(st, r.GetServerId()) {

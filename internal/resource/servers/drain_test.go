@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -52,7 +53,7 @@ func TestDrainCompletesOnlyWhenServerCanBeSwitchedOff(t *testing.T) {
 			resourcetest.PutVolume(st, "v", "b", "c").Attachment = &argonv1.Attachment{ServerId: "a", Connected: true}
 		}, waits: "in use on this server"},
 		"the only copy of an image": {change: func(st *catalog.State) {
-			st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
+			st.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i", Name: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "a", Ready: true}, {ServerId: "b"}}})
 		}, waits: "image i"},
 		"another voter is down":    {change: func(st *catalog.State) { st.Leases.Delete("c") }, waits: "start, activate or remove server c", refused: true},
 		"another voter is drained": {change: func(st *catalog.State) { st.Servers.Get("c").Drain = &argonv1.Drain{} }, waits: "remove server c", refused: true},

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -54,7 +55,7 @@ func (s Service) ConfirmServerOff(ctx context.Context, req *argonv1.ConfirmServe
 
 // lostServer returns the named server and the machines that are assigned to it or are still failing
 // over from it. It fails if the server has a lease.
-func lostServer(st *catalog.State, name string) (*argonv1.Server, []*argonv1.Machine, error) {
+func lostServer(st *catalog.State, name string) (*argonv1.Server, []*catalogv1.Machine, error) {
 	server, ok := resource.ByName(&st.Servers, name)
 	if !ok {
 		return nil, nil, resource.NotFound("server", name)

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -16,25 +17,25 @@ import (
 // mirrorStore is the name of the built-in replicated store.
 const mirrorStore = "mirror"
 
-func storeOf(app *argonv1.App) string { return cmp.Or(app.GetSubvolume().GetStore(), mirrorStore) }
+func storeOf(app *catalogv1.App) string { return cmp.Or(app.GetSubvolume().GetStore(), mirrorStore) }
 
 // chooseStore returns the store of a new share. Only the mirror has replica counts and can serve an
 // existing volume, so both override the cluster's default. So does a default without a file system.
-func chooseStore(st *catalog.State, req *argonv1.CreateShareRequest) (string, error) {
-	named, source := req.GetSpec().GetStore(), sharerecord.Named(st, req.GetSnapshotShare())
+func chooseStore(st *catalog.State, name string, spec *argonv1.ShareSpec) (string, error) {
+	named, source := spec.GetStore(), sharerecord.Named(st, spec.GetSnapshotShare())
 	preferred := catalog.Named(&st.Stores, st.Cluster.GetSettings().GetDefaultStore())
 	switch {
-	case (req.GetSnapshotShare() == "") != (req.GetSnapshot() == ""):
-		return "", resource.Invalidf("share %s: a clone needs both a source share and a snapshot", req.GetName())
-	case req.GetSnapshotShare() != "" && source == nil:
-		return "", resource.NotFound(kind, req.GetSnapshotShare())
+	case (spec.GetSnapshotShare() == "") != (spec.GetSnapshot() == ""):
+		return "", resource.Invalidf("share %s: a clone needs both a source share and a snapshot", name)
+	case spec.GetSnapshotShare() != "" && source == nil:
+		return "", resource.NotFound(kind, spec.GetSnapshotShare())
 	case source != nil && named != "" && named != storeOf(source):
-		return "", resource.Invalidf("share %s: a clone must be in the store of its source, %s", req.GetName(), storeOf(source))
+		return "", resource.Invalidf("share %s: a clone must be in the store of its source, %s", name, storeOf(source))
 	case source != nil:
 		return storeOf(source), nil
 	case named != "":
 		return named, nil
-	case req.GetSpec().GetReplicas() != 0, catalog.Named(&st.Volumes, sharerecord.VolumeName(req.GetName())) != nil,
+	case spec.GetReplicas() != 0, catalog.Named(&st.Volumes, sharerecord.VolumeName(name)) != nil,
 		preferred.GetCeph().GetFileSystem() == "":
 		return mirrorStore, nil
 	}
@@ -42,8 +43,8 @@ func chooseStore(st *catalog.State, req *argonv1.CreateShareRequest) (string, er
 }
 
 // PlanSubvolume returns the subvolume record of a new share in a Ceph store.
-func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShareRequest, storeName string) (*argonv1.Subvolume, error) {
-	name, size, store := req.GetName(), req.GetSpec().GetSizeBytes(), catalog.Named(&st.Stores, storeName)
+func PlanSubvolume(st *catalog.State, txn *catalog.Txn, name string, spec *argonv1.ShareSpec) (*argonv1.Subvolume, error) {
+	storeName, size, store := spec.GetStore(), spec.GetSizeBytes(), catalog.Named(&st.Stores, spec.GetStore())
 	switch {
 	case store == nil:
 		return nil, resource.Errorf(resource.ReasonNotFound,
@@ -60,27 +61,27 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, req *argonv1.CreateShare
 			name, sharerecord.RecoveryVolumeName(name))
 	}
 	txn.Put(proto.CloneOf(store)) // conflicts with the store's removal
-	source := sharerecord.Named(st, req.GetSnapshotShare())
+	source := sharerecord.Named(st, spec.GetSnapshotShare())
 	if source == nil {
 		return &argonv1.Subvolume{Store: storeName, SizeBytes: cmp.Or(size, appplan.NewVolumeBytes)}, nil
 	}
 	from := source.GetSubvolume()
-	switch s := findSnapshot(from, req.GetSnapshot()); {
+	switch s := findSnapshot(from, spec.GetSnapshot()); {
 	case !s.GetTaken() || s.GetRemoving() || s.GetBackupJobId() != "" || source.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
-		return nil, noSnapshot(req.GetSnapshotShare(), req.GetSnapshot())
+		return nil, noSnapshot(spec.GetSnapshotShare(), spec.GetSnapshot())
 	case size != 0 && size < from.GetSizeBytes():
 		return nil, resource.Invalidf("share %s: a clone cannot be smaller than its source", name)
 	}
 	txn.Put(proto.CloneOf(source)) // conflicts with the snapshot's removal
 	return &argonv1.Subvolume{
 		Store: storeName, SizeBytes: cmp.Or(size, from.GetSizeBytes()), SourceShareId: source.GetMeta().GetId(),
-		SourceSnapshot: req.GetSnapshot(),
+		SourceSnapshot: spec.GetSnapshot(),
 	}, nil
 }
 
 // checkNotCopied returns an error while a clone is being copied from a share's snapshot. An empty name
 // means any snapshot.
-func checkNotCopied(st *catalog.State, app *argonv1.App, snapshot string) error {
+func checkNotCopied(st *catalog.State, app *catalogv1.App, snapshot string) error {
 	for clone := range st.SharesIn(storeOf(app)) {
 		s := clone.GetSubvolume()
 		if s.GetSourceShareId() == app.GetMeta().GetId() && (snapshot == "" || snapshot == s.GetSourceSnapshot()) {
@@ -93,7 +94,7 @@ func checkNotCopied(st *catalog.State, app *argonv1.App, snapshot string) error 
 
 // changeSubvolume edits the subvolume record of a share, and waits until the leader has caught up.
 func (s Service) changeSubvolume(
-	ctx context.Context, name string, edit func(*catalog.State, *argonv1.App) error, done func(*argonv1.Subvolume) bool,
+	ctx context.Context, name string, edit func(*catalog.State, *catalogv1.App) error, done func(*argonv1.Subvolume) bool,
 ) error {
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		app, err := changeable(st, name)
@@ -138,18 +139,19 @@ func (s Service) awaitSubvolume(ctx context.Context, name string, done func(*arg
 		name, v.GetStore(), v.GetProblem())
 }
 
-// abandon completes a removal that failed with the given error, without deleting the subvolume. It
-// returns that error if the removal failed for another reason.
-func (s Service) abandon(ctx context.Context, id string, failure error) error {
-	_, err := s.Env.Store.Apps.Update(ctx, id, func(app *argonv1.App) error {
-		if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_REMOVED || app.GetSubvolume().GetProblem() == "" {
-			return failure
+// checkFilesDeleted returns an error if the subvolume of a removed share could not be deleted, unless it may be abandoned.
+func checkFilesDeleted(ctx context.Context, env *resource.Env, id string, abandon bool) error {
+	return env.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		app := proto.CloneOf(st.Apps.Get(id))
+		switch v := app.GetSubvolume(); {
+		case v.GetProblem() == "" || v.GetReleased():
+			return nil
+		case !abandon:
+			return resource.Errorf(resource.ReasonInterrupted, "%s remains until its files are deleted from store %s or abandoned: %s",
+				resource.Object{Kind: kind, Name: app.GetMeta().GetName()}, v.GetStore(), v.GetProblem())
 		}
 		app.Subvolume.Released = true
+		txn.Put(app)
 		return nil
 	})
-	if err == nil {
-		_, err = s.Env.Await(ctx, func(st *catalog.State) bool { return !st.Apps.Has(id) })
-	}
-	return err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
@@ -34,7 +35,7 @@ func holderName(server *argonv1.Server, at string) string {
 func (s Service) MountShare(ctx context.Context, req *argonv1.MountShareRequest) (*argonv1.MountShareResponse, error) {
 	res := &argonv1.MountShareResponse{}
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		res.App, err = planMount(st, txn, req)
+		res.App, err = planMount(ctx, standard.Write{Env: s.Env, State: st, Txn: txn}, req)
 		return err
 	})
 	if err != nil {
@@ -43,7 +44,8 @@ func (s Service) MountShare(ctx context.Context, req *argonv1.MountShareRequest)
 	return res, nil
 }
 
-func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareRequest) (holder string, err error) {
+func planMount(ctx context.Context, w standard.Write, req *argonv1.MountShareRequest) (holder string, err error) {
+	st := w.State
 	app, err := changeable(st, req.GetName())
 	server, at := catalog.Named(&st.Servers, req.GetServer()), path.Clean(req.GetPath())
 	switch {
@@ -80,7 +82,7 @@ func planMount(st *catalog.State, txn *catalog.Txn, req *argonv1.MountShareReque
 			ServerMount: &argonv1.ServerMount{ServerId: server.GetMeta().GetId(), Path: at}, WritableLayerBytes: layerBytes,
 		},
 	}}
-	err = apps.PlanCreate(st, txn, &argonv1.CreateAppRequest{Name: holder, Spec: spec}, nil)
+	_, err = w.Create(ctx, apps.Rules(), &argonv1.App{Meta: &argonv1.Meta{Name: holder}, Spec: spec})
 	if coded, ok := errors.AsType[*resource.Error](err); ok { // The user has not seen the app's name.
 		subject := fmt.Sprintf("mount share %s on server %s:", req.GetName(), req.GetServer())
 		return "", resource.WithMessage(coded, strings.Replace(coded.Error(), "app "+holder+":", subject, 1))
@@ -94,20 +96,11 @@ func (s Service) UnmountShare(ctx context.Context, req *argonv1.UnmountShareRequ
 	if err != nil {
 		return nil, err
 	}
-	check := func(_ *catalog.State, _ *catalog.Txn, app *argonv1.App) error {
-		if t := app.GetSpec().GetTemplate(); record.ServerMount(t) == nil || t.GetShares()[0].GetName() != req.GetName() {
-			return resource.Errorf(resource.ReasonNotFound, "server %s does not mount share %s at %s",
-				req.GetServer(), req.GetName(), req.GetPath())
-		}
-		return nil
+	holder := catalog.Named(&st.Apps, holderName(catalog.Named(&st.Servers, req.GetServer()), req.GetPath()))
+	if t := holder.GetSpec().GetTemplate(); record.ServerMount(t) == nil || t.GetShares()[0].GetName() != req.GetName() {
+		return nil, resource.Errorf(resource.ReasonNotFound, "server %s does not mount share %s at %s",
+			req.GetServer(), req.GetName(), req.GetPath())
 	}
-	holder := holderName(catalog.Named(&st.Servers, req.GetServer()), req.GetPath())
-	if err := check(st, nil, catalog.Named(&st.Apps, holder)); err != nil {
-		return nil, err
-	}
-	if _, err := (apps.Service{Env: s.Env}).Remove(ctx,
-		&argonv1.RemoveAppRequest{Name: holder, Force: true, AcceptLoss: true}, check); err != nil {
-		return nil, err
-	}
-	return &argonv1.UnmountShareResponse{}, nil
+	ctx = resource.Pin(ctx, catalog.KindApp, holder.GetMeta())
+	return &argonv1.UnmountShareResponse{}, standard.Delete(ctx, s.Env, apps.Rules(), holder.GetMeta().GetName())
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -22,11 +23,11 @@ func (s Service) CreateShareSnapshot(
 	if err := cmp.Or(err, resource.CheckName("snapshot", snapshot)); err != nil {
 		return nil, err
 	}
-	if v.GetSubvolume() == nil {
-		_, err = volumes.Snapshots{Env: s.Env}.CreateSnapshot(ctx, &argonv1.CreateSnapshotRequest{Volume: v.GetVolume(), Name: snapshot})
+	if v.GetStatus().GetSubvolume() == nil {
+		_, err = volumes.Snapshots{Env: s.Env}.CreateSnapshot(ctx, &argonv1.CreateSnapshotRequest{Volume: v.GetStatus().GetVolume(), Name: snapshot})
 	} else {
 		err = s.changeSubvolume(ctx, name,
-			func(_ *catalog.State, app *argonv1.App) error { return addSnapshot(app, snapshot) },
+			func(_ *catalog.State, app *catalogv1.App) error { return addSnapshot(app, snapshot) },
 			func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot).GetTaken() })
 	}
 	if err == nil {
@@ -41,7 +42,7 @@ func (s Service) CreateShareSnapshot(
 // SnapshotForBackup snapshots a share in a Ceph store, and removes the job's earlier snapshots. The
 // controller removes the new snapshot when the job ends.
 func (s Service) SnapshotForBackup(ctx context.Context, name, snapshot, jobID string) error {
-	return s.changeSubvolume(ctx, name, func(_ *catalog.State, app *argonv1.App) error {
+	return s.changeSubvolume(ctx, name, func(_ *catalog.State, app *catalogv1.App) error {
 		for _, old := range app.GetSubvolume().GetSnapshots() {
 			old.Removing = old.GetRemoving() || old.GetBackupJobId() == jobID
 		}
@@ -53,7 +54,7 @@ func (s Service) SnapshotForBackup(ctx context.Context, name, snapshot, jobID st
 	}, func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot).GetTaken() })
 }
 
-func addSnapshot(app *argonv1.App, name string) error {
+func addSnapshot(app *catalogv1.App, name string) error {
 	v := app.GetSubvolume()
 	switch {
 	case findSnapshot(v, name) != nil:
@@ -75,13 +76,13 @@ func (s Service) RemoveShareSnapshot(
 	if err != nil {
 		return nil, err
 	}
-	if v.GetSubvolume() == nil {
+	if v.GetStatus().GetSubvolume() == nil {
 		_, err = volumes.Snapshots{Env: s.Env}.RemoveSnapshot(ctx, &argonv1.RemoveSnapshotRequest{
-			Volume: v.GetVolume(), Name: snapshot, AcceptLoss: true,
+			Volume: v.GetStatus().GetVolume(), Name: snapshot, AcceptLoss: true,
 		})
 	} else {
 		err = s.changeSubvolume(ctx, name,
-			func(st *catalog.State, app *argonv1.App) error { return markRemoved(st, app, snapshot) },
+			func(st *catalog.State, app *catalogv1.App) error { return markRemoved(st, app, snapshot) },
 			func(v *argonv1.Subvolume) bool { return findSnapshot(v, snapshot) == nil })
 	}
 	if err != nil {
@@ -90,7 +91,7 @@ func (s Service) RemoveShareSnapshot(
 	return &argonv1.RemoveShareSnapshotResponse{}, nil
 }
 
-func markRemoved(st *catalog.State, app *argonv1.App, name string) error {
+func markRemoved(st *catalog.State, app *catalogv1.App, name string) error {
 	snapshot := findSnapshot(app.GetSubvolume(), name)
 	if snapshot == nil || snapshot.GetBackupJobId() != "" {
 		return noSnapshot(app.GetMeta().GetName(), name)

@@ -6,12 +6,11 @@ import (
 	"net/netip"
 
 	"github.com/dustin/go-humanize"
-	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
@@ -36,15 +35,6 @@ func checkName(name string) error {
 		return resource.Invalidf("share name %q is too long to form the name of its volume, %s", name, sharerecord.VolumeName(name))
 	}
 	return nil
-}
-
-// merge returns a copy of base in which the fields that change sets are replaced.
-func merge(base, change *argonv1.ShareSpec) *argonv1.ShareSpec {
-	return &argonv1.ShareSpec{
-		SizeBytes: cmp.Or(change.GetSizeBytes(), base.GetSizeBytes()), Replicas: cmp.Or(change.GetReplicas(), base.GetReplicas()),
-		NetworkId: cmp.Or(change.GetNetworkId(), base.GetNetworkId()), MemoryBytes: cmp.Or(change.GetMemoryBytes(), base.GetMemoryBytes()),
-		Export: proto.CloneOf(cmp.Or(change.GetExport(), base.GetExport())), Store: cmp.Or(change.GetStore(), base.GetStore()),
-	}
 }
 
 // checkSpec validates the parts of a spec that the validation of apps and volumes does not cover.
@@ -85,14 +75,9 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 func checkChange(st *catalog.State, name string, from, to *argonv1.ShareSpec) error {
 	was, is := from.GetExport(), to.GetExport()
 	switch {
-	case to.GetStore() != from.GetStore():
-		return resource.Errorf(resource.ReasonUnsuitable, "share %s cannot move from store %s to another store", name, from.GetStore())
 	case (was.GetReadOnly() != is.GetReadOnly() || was.GetRootSquash() != is.GetRootSquash()) && sharerecord.MountedDirectly(st, name):
 		return resource.Errorf(resource.ReasonInUse,
 			"share %s: read-only and root squash cannot change while apps or servers mount it directly from Ceph", name)
-	case networks.NetworkID(st, to.GetNetworkId()) != from.GetNetworkId():
-		return resource.Errorf(resource.ReasonUnsuitable,
-			"share %s cannot move to another network, because its clients know its address", name)
 	case to.GetSizeBytes() < from.GetSizeBytes():
 		return resource.Invalidf("share %s cannot shrink from %s to %s",
 			name, humanize.IBytes(from.GetSizeBytes()), humanize.IBytes(to.GetSizeBytes()))
@@ -125,10 +110,10 @@ func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	return &argonv1.AppSpec{Singleton: true, Instances: 1, Template: template, Volumes: []*argonv1.AppVolume{volume}}
 }
 
-func volumeName(app *argonv1.App) string { return app.GetSpec().GetVolumes()[0].GetName() }
+func volumeName(app *catalogv1.App) string { return app.GetSpec().GetVolumes()[0].GetName() }
 
 // specOf is the inverse of appSpec. It also reflects changes that were made to the volume directly.
-func specOf(st *catalog.State, app *argonv1.App) *argonv1.ShareSpec {
+func specOf(st *catalog.State, app *catalogv1.App) *argonv1.ShareSpec {
 	template, want := app.GetSpec().GetTemplate(), app.GetSpec().GetVolumes()[0]
 	v := catalog.Named(&st.Volumes, want.GetName())
 	spec := &argonv1.ShareSpec{
@@ -143,6 +128,6 @@ func specOf(st *catalog.State, app *argonv1.App) *argonv1.ShareSpec {
 }
 
 // CheckStored validates the share that a stored file server app implements.
-func CheckStored(st *catalog.State, app *argonv1.App) error {
+func CheckStored(st *catalog.State, app *catalogv1.App) error {
 	return checkSpec(app.GetMeta().GetName(), specOf(st, app))
 }

@@ -3,6 +3,7 @@ package shares
 import (
 	"cmp"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -11,19 +12,11 @@ import (
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
-func viewNamed(st *catalog.State, name string) (*argonv1.ShareView, error) {
-	app := sharerecord.Named(st, name)
-	if app == nil {
-		return nil, resource.NotFound(kind, name)
-	}
-	return View(st, app), nil
-}
-
 // View returns the API form of a share, given its app record.
-func View(st *catalog.State, app *argonv1.App) *argonv1.ShareView {
+func View(st *catalog.State, app *catalogv1.App) *argonv1.Share {
 	name, spec := app.GetMeta().GetName(), specOf(st, app)
-	v := &argonv1.ShareView{
-		Meta: app.GetMeta(), Spec: spec, Volume: volumeName(app), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
+	v := &argonv1.ShareStatus{
+		Volume: volumeName(app), Network: st.Networks.Get(spec.GetNetworkId()).GetMeta().GetName(),
 		Users: sharerecord.Users(st, name), Problem: cmp.Or(app.GetSubvolume().GetProblem(), app.GetProblem()),
 		Subvolume: app.GetSubvolume(),
 	}
@@ -55,5 +48,5 @@ func View(st *catalog.State, app *argonv1.App) *argonv1.ShareView {
 			v.FloatingIps = append(v.FloatingIps, ip.GetSpec().GetIps()...)
 		}
 	}
-	return v
+	return resource.Present(st, &argonv1.Share{Status: v}, app, spec)
 }

@@ -4,13 +4,18 @@
 //
 // Every write takes the same steps. The transport has already decoded and authorized the request.
 //
-//	merge the mask → set defaults → validate → resolve references → the kind's plan → admit → commit one transaction
+//	merge the mask → set defaults → validate → resolve references → expand → the kind's plan → admit → commit
 package standard
 
 import (
 	"context"
+	"iter"
+	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -21,6 +26,9 @@ import (
 // Each function is optional, may run several times for one request, and must have no effect outside its arguments (but
 // see Report.Effect). The argument old is nil at creation.
 type Rules[R, P schema.Object] struct {
+	// Records yields the resources of the selected project for a kind that the catalog stores as another kind (see
+	// catalog.StoredAs). R is then the same type as P, and Expand and Delete must write the stored records.
+	Records func(*catalog.State) iter.Seq[R]
 	// CheckName replaces the rule that a name is a DNS label.
 	CheckName func(string) error
 	// Check refuses what this caller may not ask for. It sees the spec without defaults.
@@ -29,14 +37,24 @@ type Rules[R, P schema.Object] struct {
 	Default func(context.Context, *catalog.State, R) error
 	// Validate checks the rules between the fields of a spec. It also runs on stored records.
 	Validate func(R) error
+	// Derive returns the spec of a kind whose records store it in another form. The functions above and Expand see
+	// records with that spec. Its references are in their stored form.
+	Derive func(*catalog.State, R) proto.Message
+	// Expand turns the spec that a client has written into the record to store, and writes the records that the spec
+	// also describes. It does not run for Write.Put.
+	Expand func(ctx context.Context, w Write, old, r R) error
 	// Plan checks a valid record against the cluster, sets its fields outside the spec, and stores its secrets.
 	Plan func(ctx context.Context, w Write, old, r R) error
-	// Delete checks a deletion, and deletes what the record owns. If it sets the field removing of r, the record stays
-	// until the controller has finished the cleanup.
+	// Delete checks a deletion, and deletes what the record owns. If r then satisfies resource.IsDeleting, the record
+	// stays until the controller has finished the cleanup. Delete also runs for such a record.
 	Delete func(ctx context.Context, w Write, r R) error
 	// Admit checks the whole transaction after a creation, an update or a deletion has been added.
 	Admit func(*catalog.State, *catalog.Txn) error
 
+	// Unlisted reports whether lists omit a record, because it is part of another resource.
+	Unlisted func(R) bool
+	// View returns the public form of a record, for a kind whose actions return it too. It precedes Show.
+	View func(*catalog.State, R) P
 	// Show adds the status to out, which has copies of the meta and the spec of r, and removes what the caller must not
 	// see. It reports whether the caller may see the resource at all.
 	Show func(st *catalog.State, caller authz.Rights, r R, out P) bool
@@ -55,12 +73,18 @@ type Kind interface {
 	// Resource returns the public form of a record, or nil if r is nil or the caller may not see it.
 	Resource(st *catalog.State, caller authz.Rights, r schema.Object) schema.Object
 
+	lookup(st *catalog.State, name string) schema.Object
+	byID(st *catalog.State, id string) schema.Object
+	from(st *catalog.State, name string) iter.Seq[schema.Object]
 	checkName(name string) error
 	complete(ctx context.Context, w Write, old, r schema.Object) error
 	validate(r schema.Object) error
+	derive(st *catalog.State, r schema.Object) schema.Object
+	expand(ctx context.Context, w Write, old, r schema.Object) error
 	plan(ctx context.Context, w Write, old, r schema.Object) error
 	delete(ctx context.Context, w Write, r schema.Object) error
 	admit(w Write) error
+	lists(r schema.Object) bool
 	inspect(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object)
 	reveal(ctx context.Context, env *resource.Env, st *catalog.State, r, out schema.Object)
 	warn(out schema.Object) []string
@@ -74,17 +98,56 @@ func (k Rules[R, P]) Resource(st *catalog.State, caller authz.Rights, r schema.O
 	if r == nil {
 		return nil
 	}
-	out := schema.Fill(schema.New(k.Name()), r.GetMeta(), schema.Spec(r))
-	out.GetMeta().Deleting = isDeleting(r)
-	schema.RewriteReferences(out, st.InProjectOf(r).TargetName)
-	for _, f := range schema.Fields(out, schema.IsSecret) {
-		f.Clear(out)
+	out := schema.New(k.Name())
+	if k.View != nil {
+		out = k.View(st, r.(R))
+	} else {
+		resource.Present(st, out, r, schema.Spec(r))
 	}
 	if k.Show != nil && !k.Show(st, caller, r.(R), out.(P)) {
 		return nil
 	}
 	return out
 }
+
+// lookup, byID and from are like the methods of catalog.State.
+func (k Rules[R, P]) lookup(st *catalog.State, name string) schema.Object {
+	if k.Records == nil {
+		return st.Lookup(k.Name(), name)
+	}
+	return k.search(st, (*argonv1.Meta).GetName, name)
+}
+
+func (k Rules[R, P]) byID(st *catalog.State, id string) schema.Object {
+	if k.Records == nil {
+		return st.ByID(k.Name(), id)
+	}
+	return k.search(st, (*argonv1.Meta).GetId, id)
+}
+
+func (k Rules[R, P]) search(st *catalog.State, field func(*argonv1.Meta) string, value string) schema.Object {
+	for r := range k.Records(st) {
+		if field(r.GetMeta()) == value {
+			return r
+		}
+	}
+	return nil
+}
+
+func (k Rules[R, P]) from(st *catalog.State, name string) iter.Seq[schema.Object] {
+	if k.Records == nil {
+		return st.From(k.Name(), name)
+	}
+	var list []schema.Object
+	for _, r := range resource.SortByName(k.Records(st)) {
+		if r.GetMeta().GetName() >= name {
+			list = append(list, r)
+		}
+	}
+	return slices.Values(list)
+}
+
+func hasRecords(k Kind) bool { return catalog.StoredAs(k.Name()) == k.Name() }
 
 func (k Rules[R, P]) checkName(name string) error {
 	if k.CheckName == nil {
@@ -110,12 +173,39 @@ func (k Rules[R, P]) validate(r schema.Object) error {
 	return k.Validate(r.(R))
 }
 
-func (k Rules[R, P]) plan(ctx context.Context, w Write, old, r schema.Object) error {
-	if k.Plan == nil {
+// derive returns a record with its spec as clients write it. The result may be r itself.
+func (k Rules[R, P]) derive(st *catalog.State, r schema.Object) schema.Object {
+	if k.Derive == nil {
+		return r
+	}
+	return schema.Fill(proto.CloneOf(r), r.GetMeta(), k.Derive(st, r.(R)))
+}
+
+func (k Rules[R, P]) expand(ctx context.Context, w Write, old, r schema.Object) error {
+	if k.Expand == nil {
 		return nil
 	}
+	if k.Derive != nil && old != nil && !proto.Equal(schema.Spec(old), schema.Spec(r)) {
+		w.MarkChanged()
+	}
 	was, _ := old.(R)
-	return k.Plan(ctx, w, was, r.(R))
+	return k.Expand(ctx, w, was, r.(R))
+}
+
+func (k Rules[R, P]) lists(r schema.Object) bool { return k.Unlisted == nil || !k.Unlisted(r.(R)) }
+
+func (k Rules[R, P]) plan(ctx context.Context, w Write, old, r schema.Object) error {
+	if was, _ := old.(R); k.Plan != nil {
+		if err := k.Plan(ctx, w, was, r.(R)); err != nil {
+			return err
+		}
+	}
+	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
+		if k.Derive == nil { // Otherwise Expand has decided what to store.
+			f.Clear(r)
+		}
+	}
+	return nil
 }
 
 func (k Rules[R, P]) delete(ctx context.Context, w Write, r schema.Object) error {

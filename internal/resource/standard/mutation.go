@@ -35,15 +35,17 @@ func (s Service) UpdateResource(
 	ctx context.Context, req *argonv1.UpdateResourceRequest,
 ) (*argonv1.UpdateResourceResponse, error) {
 	r, report, err := s.commit(ctx, req)
-	return &argonv1.UpdateResourceResponse{Resource: r, Warnings: report.Warnings, UpdatedApps: report.UpdatedApps}, err
+	return &argonv1.UpdateResourceResponse{
+		Resource: r, Warnings: report.Warnings, UpdatedApps: report.UpdatedApps, PendingRestart: report.PendingRestart,
+	}, err
 }
 
 // DeleteResource deletes a resource.
 func (s Service) DeleteResource(
 	ctx context.Context, req *argonv1.DeleteResourceRequest,
 ) (*argonv1.DeleteResourceResponse, error) {
-	_, _, err := s.commit(ctx, req)
-	return &argonv1.DeleteResourceResponse{}, err
+	_, report, err := s.commit(ctx, req)
+	return &argonv1.DeleteResourceResponse{KeptVolumes: report.KeptVolumes, WaitsFor: report.WaitsFor}, err
 }
 
 // Preview returns the state that a mutation would make of st, which may itself be a preview. It commits nothing.
@@ -52,10 +54,40 @@ func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (
 	if err != nil {
 		return nil, err
 	}
-	return s.Env.Preview(ctx, st, func(st *catalog.State, txn *catalog.Txn) error {
+	ctx = inScopeOf(ctx, k)
+	next, err := s.Env.Preview(ctx, st.In(resource.ProjectFrom(ctx)), func(st *catalog.State, txn *catalog.Txn) error {
 		_, err := Write{Env: s.Env, State: st, Txn: txn, DryRun: true}.add(ctx, k, req)
 		return err
 	})
+	return next.In(st.Project()), err
+}
+
+// inScopeOf selects the default project for the write of a cluster-wide kind, whose secrets belong there.
+func inScopeOf(ctx context.Context, k Kind) context.Context {
+	if catalog.OwnedByProjects(k.Name()) {
+		return ctx
+	}
+	return resource.WithProject(ctx, "")
+}
+
+// Complete returns the meta and the spec that an update asks for, with their defaults and in their canonical form. It
+// does not validate them.
+func (s Service) Complete(ctx context.Context, st *catalog.State, req *argonv1.UpdateResourceRequest) (schema.Object, error) {
+	k, err := s.kindIn(req)
+	if err != nil {
+		return nil, err
+	}
+	w, from := Write{Env: s.Env, State: st, DryRun: true}.begin(req.GetUpdateMask().GetPaths()), schema.Unwrap(req.GetResource())
+	stored, err := w.find(k, from.GetMeta())
+	if err != nil {
+		return nil, err
+	}
+	old := k.derive(st, stored)
+	r := proto.CloneOf(old)
+	if err := w.complete(ctx, k, old, r, from); err != nil {
+		return nil, err
+	}
+	return resource.Present(st, schema.New(k.Name()), r, schema.Spec(r)), nil
 }
 
 func (s Service) kindIn(req proto.Message) (Kind, error) {
@@ -74,6 +106,7 @@ func (s Service) commit(ctx context.Context, req Mutation) (_ *argonv1.Resource,
 	if err != nil {
 		return nil, report, err
 	}
+	ctx = inScopeOf(ctx, k)
 	var id string
 	var after *catalog.State
 	plan := func(st *catalog.State, txn *catalog.Txn) (err error) {
@@ -86,6 +119,11 @@ func (s Service) commit(ctx context.Context, req Mutation) (_ *argonv1.Resource,
 		return err
 	}
 	err = s.Env.UpdateOrValidate(ctx, req.GetValidateOnly(), plan)
+	for _, f := range report.afterCommit {
+		if err == nil && !req.GetValidateOnly() {
+			err = f(ctx)
+		}
+	}
 	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || isDeletion {
 		return nil, report, err
 	}
@@ -94,7 +132,7 @@ func (s Service) commit(ctx context.Context, req Mutation) (_ *argonv1.Resource,
 			return nil, report, err
 		}
 	}
-	shown := k.Resource(after, resource.RightsOf(ctx, after), after.ByID(k.Name(), id))
+	shown := k.Resource(after, resource.RightsOf(ctx, after), k.byID(after, id))
 	if shown == nil {
 		const gone = "the request has succeeded, but the %s was then removed"
 		return nil, report, resource.Errorf(resource.ReasonNotFound, gone, schema.Noun(k.Name()))
@@ -111,8 +149,8 @@ func (w Write) add(ctx context.Context, k Kind, req Mutation) (id string, err er
 	case *argonv1.UpdateResourceRequest:
 		return w.update(ctx, k, schema.Unwrap(req.GetResource()), req.GetNewName(), req.GetUpdateMask().GetPaths())
 	}
-	deletion := req.(*argonv1.DeleteResourceRequest)
-	return w.Delete(ctx, k, &argonv1.Meta{Name: deletion.GetName(), Revision: deletion.GetRevision()})
+	w.Deletion = req.(*argonv1.DeleteResourceRequest)
+	return w.Delete(ctx, k, &argonv1.Meta{Name: w.Deletion.GetName(), Revision: w.Deletion.GetRevision()})
 }
 
 // addOnce is like add, but adds nothing if a request with the same ID has been committed.

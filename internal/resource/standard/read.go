@@ -5,6 +5,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -25,6 +26,9 @@ type Service struct {
 	Watches *peerlimit.Counter
 }
 
+// For returns a Service for one kind.
+func For(env *resource.Env, k Kind) Service { return Service{Env: env, Kinds: Kinds{k}} }
+
 // GetResource returns one resource. A resource that the caller may not see does not exist (A2).
 func (s Service) GetResource(ctx context.Context, req *argonv1.GetResourceRequest) (*argonv1.GetResourceResponse, error) {
 	k, err := s.Kinds.Named(req.GetKind())
@@ -35,13 +39,24 @@ func (s Service) GetResource(ctx context.Context, req *argonv1.GetResourceReques
 	if err != nil {
 		return nil, err
 	}
-	r := st.Lookup(k.Name(), req.GetName())
-	shown := k.Resource(st, resource.RightsOf(ctx, st), r)
-	if shown == nil {
-		return nil, resource.NotFound(k.Name(), req.GetName())
+	shown, err := get(ctx, st, k, req.GetName())
+	if err != nil {
+		return nil, err
 	}
-	k.inspect(ctx, s.Env, st, r, shown)
+	k.inspect(ctx, s.Env, st, k.lookup(st, req.GetName()), shown)
 	return &argonv1.GetResourceResponse{Resource: schema.Wrap(shown)}, nil
+}
+
+func get(ctx context.Context, st *catalog.State, k Kind, name string) (schema.Object, error) {
+	scope, ref := resource.CallerScope(ctx, st), resource.ObjectRef{Kind: k.Name(), Key: name, IsName: true}
+	if !scope.Has(ref) {
+		return nil, scope.ErrNotAssigned(ref)
+	}
+	shown := k.Resource(st, resource.RightsOf(ctx, st), k.lookup(st, name))
+	if shown == nil {
+		return nil, resource.NotFound(k.Name(), name)
+	}
+	return shown, nil
 }
 
 // ListResources returns one page of the resources that the caller may see.
@@ -62,13 +77,17 @@ func (s Service) list(
 	if err != nil {
 		return nil, err
 	}
-	caller := resource.RightsOf(ctx, st)
+	matches, err := parseFilter(st, k, req.GetFilter())
+	if err != nil {
+		return nil, err
+	}
+	caller, scope := resource.RightsOf(ctx, st), resource.CallerScope(ctx, st)
 	// The selector applies twice: first to save work, and then because a kind may hide labels.
 	selected := func(r schema.Object) bool { return resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) }
 	visible := func(from string) iter.Seq[schema.Object] {
 		return func(yield func(schema.Object) bool) {
-			for r := range st.From(k.Name(), from) {
-				if !selected(r) {
+			for r := range k.from(st, from) {
+				if !selected(r) || !k.lists(r) || !scope.Has(resource.ObjectRef{Kind: k.Name(), Key: r.GetMeta().GetId()}) {
 					continue
 				}
 				if shown := k.Resource(st, caller, r); shown != nil && selected(shown) && !yield(shown) {
@@ -78,7 +97,7 @@ func (s Service) list(
 		}
 	}
 	matching := resource.WithPrefix(visible, req.GetNamePrefix())
-	page, next, err := resource.Page(req, matching, func(schema.Object) bool { return true })
+	page, next, err := resource.Page(req, matching, matches)
 	res := &argonv1.ListResourcesResponse{NextPageToken: next}
 	for _, r := range page {
 		res.Resources = append(res.Resources, schema.Wrap(r))
@@ -86,18 +105,48 @@ func (s Service) list(
 	return res, err
 }
 
+// parseFilter returns a function that reports whether a resource matches ListResourcesRequest.filter.
+func parseFilter(st *catalog.State, k Kind, filter map[string]string) (func(schema.Object) bool, error) {
+	wanted := map[string]bool{}
+	for path, values := range filter {
+		if _, err := schema.Words(schema.New(k.Name()), path); err != nil {
+			return nil, resource.Invalidf("invalid filter: %w", err)
+		}
+		f, _ := schema.At(schema.New(k.Name()), path)
+		for value := range strings.SplitSeq(values, ",") {
+			kind := schema.RefersTo(f).GetKind()
+			if kind != "" && value != "" && strings.HasPrefix(path, "status.") && st.Lookup(kind, value) == nil {
+				return nil, resource.NotFound(kind, value)
+			}
+			wanted[path+"="+value] = true
+		}
+	}
+	return func(r schema.Object) bool {
+		for path := range filter {
+			words, _ := schema.Words(r, path)
+			if !slices.ContainsFunc(words, func(word string) bool { return wanted[path+"="+word] }) {
+				return false
+			}
+		}
+		return true
+	}, nil
+}
+
 // WatchResources sends the differences between successive lists. A status can depend on any record, so no change of
 // the catalog can be ignored. A watch therefore pauses in proportion to the cost of its last list.
 func (s Service) WatchResources(
 	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
 ) error {
+	if req.GetName() != "" {
+		return s.watchOne(ctx, req, stream)
+	}
 	end, err := s.Env.BeginWatch(ctx, s.Watches)
 	if err != nil {
 		return err
 	}
 	defer end()
 	query := &argonv1.ListResourcesRequest{
-		Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector(),
+		Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector(), Filter: req.GetFilter(),
 	}
 	var next time.Time
 	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) {
@@ -114,6 +163,22 @@ func (s Service) WatchResources(
 		res := difference(sent, now.GetResources())
 		sent = now.GetResources()
 		return stream.Send(res)
+	})
+}
+
+func (s Service) watchOne(
+	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
+) error {
+	k, err := s.Kinds.Named(req.GetKind())
+	if err != nil {
+		return err
+	}
+	if len(req.GetNamePrefix())+len(req.GetSelector())+len(req.GetFilter()) > 0 {
+		return resource.Invalidf("a watch of one resource takes no prefix, selector or filter")
+	}
+	show := func(st *catalog.State) (schema.Object, error) { return get(ctx, st, k, req.GetName()) }
+	return resource.Watch(ctx, s.Env, show, func(r schema.Object) error {
+		return stream.Send(&argonv1.WatchResourcesResponse{Resources: []*argonv1.Resource{schema.Wrap(r)}})
 	})
 }
 

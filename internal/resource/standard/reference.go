@@ -45,6 +45,9 @@ func (w Write) resolveReferences(old, r schema.Object) (err error) {
 
 // resolve returns the stored form of a new reference.
 func (w Write) resolve(ref schema.Reference) (string, error) {
+	if ref.ByKind() {
+		return ref.Name, nil
+	}
 	target, mayDangle := w.State.Target(ref), ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP
 	switch {
 	case target == nil && mayDangle && w.Restoring:

@@ -46,8 +46,11 @@ func (w Write) copySecrets(ctx context.Context, k Kind, r schema.Object) error {
 func (s Service) Reveal(ctx context.Context, st *catalog.State, shown schema.Object) {
 	kind, caller := schema.KindOf(shown), resource.RightsOf(ctx, st)
 	k, err := s.Kinds.Named(kind)
-	r := st.ByID(kind, shown.GetMeta().GetId())
-	if err != nil || r == nil || !caller.Permits(schema.Kind(kind).GetWrite(), r.GetMeta().GetProject()) {
+	if err != nil {
+		return
+	}
+	r := k.byID(st, shown.GetMeta().GetId())
+	if r == nil || !caller.Permits(schema.Kind(kind).GetWrite(), r.GetMeta().GetProject()) {
 		return
 	}
 	if caller.Cluster == authz.Admin { // A project's editors may write networks, but not their BGP passwords.

@@ -15,6 +15,9 @@ import (
 
 // Validate checks the rules that depend on nothing but a record's spec.
 func Validate(k Kind, r schema.Object) error {
+	if !schema.Spec(r).ProtoReflect().IsValid() {
+		return nil // The record stores its spec in another form.
+	}
 	// A request has already passed these limits, but a merged or a restored spec has not.
 	if err := fieldlimit.Check(schema.Spec(r)); err != nil {
 		return err

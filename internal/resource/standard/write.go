@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -19,6 +20,7 @@ import (
 
 // Write is one attempt to build a transaction. resource.Env.Update then admits and commits it.
 type Write struct {
+	// Env is nil in a plan of the controller, which has no caller.
 	Env   *resource.Env
 	State *catalog.State
 	Txn   *catalog.Txn
@@ -29,6 +31,8 @@ type Write struct {
 	DryRun bool
 	// Report may be nil. A kind's plan always gets one.
 	Report *Report
+	// Deletion holds the options of a deletion. It may be nil.
+	Deletion *argonv1.DeleteResourceRequest
 
 	paths   []string // See Masks.
 	changed *bool    // See MarkChanged.
@@ -37,11 +41,14 @@ type Write struct {
 // Report holds the parts of a response that a kind's plan supplies.
 type Report struct {
 	Warnings []string
-	// UpdatedApps is as in argonv1.UpdateResourceResponse.
-	UpdatedApps map[string]uint32
+	// These fields are as in argonv1.UpdateResourceResponse and argonv1.DeleteResourceResponse.
+	UpdatedApps                           map[string]uint32
+	PendingRestart, KeptVolumes, WaitsFor []string
 	// Effect describes a change outside the catalog, which a later failure of the request does not undo. The change
 	// must be idempotent, and a dry run must omit it.
 	Effect string
+
+	afterCommit []func(context.Context) error
 }
 
 // Warnf adds a warning to the report. Only a kind's plan may call it.
@@ -49,8 +56,19 @@ func (w Write) Warnf(format string, args ...any) {
 	w.Report.Warnings = append(w.Report.Warnings, fmt.Sprintf(format, args...))
 }
 
+// AfterCommit delays the response until f has returned, for example because a change has taken effect. The cluster must
+// not depend on f, which runs only for the calls of a Service. Only a kind's rules may call AfterCommit.
+func (w Write) AfterCommit(f func(context.Context) error) {
+	w.Report.afterCommit = append(w.Report.afterCommit, f)
+}
+
 // Masks reports whether the mask has exactly this path. Otherwise a kind's plan keeps a secret that is absent.
 func (w Write) Masks(path string) bool { return slices.Contains(w.paths, path) }
+
+// Sets reports whether an update changes the field at a path, or repeats its value explicitly.
+func (w Write) Sets(old, r schema.Object, path string) bool {
+	return w.Masks(path) || !schema.EqualAt(old, r, path)
+}
 
 // MarkChanged lets a kind's plan report a change of the spec that the record's spec does not show: a new secret.
 func (w Write) MarkChanged() { *w.changed = true }
@@ -69,12 +87,11 @@ func Create(ctx context.Context, env *resource.Env, k Kind, from schema.Object) 
 	})
 }
 
-// Delete is like Write.Delete, in a transaction of its own.
+// Delete deletes a resource even if it is running or holds data, and waits as a client's request would.
 func Delete(ctx context.Context, env *resource.Env, k Kind, name string) error {
-	return env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := Write{Env: env, State: st, Txn: txn}.Delete(ctx, k, &argonv1.Meta{Name: name})
-		return err
-	})
+	req := &argonv1.DeleteResourceRequest{Kind: k.Name(), Name: name, Force: true, AcceptLoss: true}
+	_, err := For(env, k).DeleteResource(ctx, req)
+	return err
 }
 
 // Create adds a record with the name and the writable fields of from, which is a resource or a record.
@@ -94,11 +111,11 @@ func (w Write) create(ctx context.Context, k Kind, r, from schema.Object) error 
 	if err := w.checkNewName(k, r.GetMeta().GetName()); err != nil {
 		return err
 	}
-	if err := w.prepare(ctx, k, nil, r, from, schema.Writable()); err != nil {
+	w = w.begin(schema.Writable())
+	if err := w.prepare(ctx, k, nil, r, from); err != nil {
 		return err
 	}
-	w.Txn.CreateUnchecked(r)
-	return k.admit(w)
+	return w.finish(ctx, k, nil, r)
 }
 
 // Update copies the fields at the given paths to the record that has the name of from. Without paths, it copies the
@@ -109,11 +126,12 @@ func (w Write) Update(ctx context.Context, k Kind, from schema.Object, paths ...
 
 // update also renames the record, unless newName is empty.
 func (w Write) update(ctx context.Context, k Kind, from schema.Object, newName string, paths []string) (string, error) {
-	old, err := w.find(k, from.GetMeta())
+	stored, err := w.find(k, from.GetMeta())
 	if err != nil {
 		return "", err
 	}
-	if isDeleting(old) {
+	old := k.derive(w.State, stored)
+	if resource.IsDeleting(old) {
 		return "", errDeleting(k, old)
 	}
 	if len(paths) == 0 {
@@ -124,11 +142,25 @@ func (w Write) update(ctx context.Context, k Kind, from schema.Object, newName s
 	if err := w.rename(k, r, newName); err != nil {
 		return "", err
 	}
-	if err := w.prepare(ctx, k, old, r, from, paths); err != nil {
+	w = w.begin(paths)
+	if err := w.prepare(ctx, k, old, r, from); err != nil {
 		return "", err
 	}
-	w.put(ctx, old, r)
-	return r.GetMeta().GetId(), k.admit(w)
+	return r.GetMeta().GetId(), w.finish(ctx, k, stored, r)
+}
+
+// Put writes a record that an action, such as a clone or a rollback, has built in its stored form. old is the record
+// that r replaces, or nil.
+func (w Write) Put(ctx context.Context, k Kind, old, r schema.Object) error {
+	if old == nil || old.GetMeta() == nil {
+		old = nil // It may have been a nil pointer.
+	} else {
+		r.GetMeta().Generation = old.GetMeta().GetGeneration()
+	}
+	if err := Validate(k, r); err != nil {
+		return invalid(k, r, err)
+	}
+	return w.begin(nil).finish(ctx, k, old, r)
 }
 
 // Delete deletes the record that meta names, or begins its cleanup.
@@ -137,8 +169,8 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 	if err != nil {
 		return "", err
 	}
-	if isDeleting(old) {
-		return old.GetMeta().GetId(), nil
+	if err := checkDeletionOptions(k, w.Deletion); err != nil {
+		return "", err
 	}
 	if err := resource.CheckUnprotected(k.Name(), old.GetMeta()); err != nil {
 		return "", err
@@ -147,10 +179,10 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 	if err := w.releaseReferences(ctx, k.Name(), old.GetMeta()); err != nil {
 		return "", err
 	}
-	if err := k.delete(ctx, w, r); err != nil {
-		return "", err
+	if err := k.delete(ctx, w.begin(nil), r); err != nil || !hasRecords(k) {
+		return old.GetMeta().GetId(), err
 	}
-	if isDeleting(r) {
+	if resource.IsDeleting(r) {
 		w.put(ctx, old, r)
 	} else {
 		w.Txn.Delete(old)
@@ -158,19 +190,26 @@ func (w Write) Delete(ctx context.Context, k Kind, meta *argonv1.Meta) (id strin
 	return old.GetMeta().GetId(), k.admit(w)
 }
 
-// prepare takes the steps that creations and updates share. It modifies r. old is nil for a creation.
-func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, paths []string) error {
+// checkDeletionOptions refuses the options that do not apply to a kind.
+func checkDeletionOptions(k Kind, req *argonv1.DeleteResourceRequest) error {
+	given := map[string]bool{"keep_volumes": req.GetKeepVolumes(), "flatten": req.GetFlatten(), "abandon": req.GetAbandon()}
+	for option, isSet := range given {
+		if isSet && !slices.Contains(schema.Kind(k.Name()).GetDeleteOptions(), option) {
+			return resource.Invalidf("the option %s does not apply to the kind %s", option, k.Name())
+		}
+	}
+	return nil
+}
+
+// begin returns the Write that the rules get for one record.
+func (w Write) begin(paths []string) Write {
 	w.Report, w.paths, w.changed = cmp.Or(w.Report, &Report{}), paths, new(bool)
-	if err := merge(r, from, paths); err != nil {
-		return invalid(k, r, err)
-	}
-	if err := w.copySecrets(ctx, k, r); err != nil {
-		return err
-	}
-	if old != nil {
-		keepOmitted(old, r, paths)
-	}
-	if err := k.complete(ctx, w, old, r); err != nil {
+	return w
+}
+
+// prepare takes the steps that creations and updates share. It modifies r. old is nil for a creation.
+func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object) error {
+	if err := w.complete(ctx, k, old, r, from); err != nil {
 		return err
 	}
 	if err := Validate(k, r); err != nil {
@@ -182,16 +221,37 @@ func (w Write) prepare(ctx context.Context, k Kind, old, r, from schema.Object, 
 	if err := checkChange(k, old, r); err != nil {
 		return invalid(k, r, err)
 	}
-	if err := k.plan(ctx, w, old, r); err != nil {
+	return k.expand(ctx, w, old, r)
+}
+
+// complete merges a request into r, and sets the defaults.
+func (w Write) complete(ctx context.Context, k Kind, old, r, from schema.Object) error {
+	if err := merge(r, from, w.paths); err != nil {
+		return invalid(k, r, err)
+	}
+	if err := w.copySecrets(ctx, k, r); err != nil {
 		return err
 	}
-	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
-		f.Clear(r)
+	if old != nil {
+		keepOmitted(old, r, w.paths)
+	}
+	return k.complete(ctx, w, old, r)
+}
+
+// finish plans and adds the write of a record in its stored form.
+func (w Write) finish(ctx context.Context, k Kind, old, r schema.Object) error {
+	if err := k.plan(ctx, w, old, r); err != nil || !hasRecords(k) {
+		return err
 	}
 	if old == nil || *w.changed || !proto.Equal(schema.Spec(old), schema.Spec(r)) {
 		r.GetMeta().Generation++
 	}
-	return nil
+	if old == nil {
+		w.Txn.CreateUnchecked(r)
+	} else {
+		w.put(ctx, old, r)
+	}
+	return k.admit(w)
 }
 
 // checkChange applies the rules that the schema declares for updates.
@@ -205,7 +265,7 @@ func checkChange(k Kind, old, r schema.Object) error {
 		}
 	}
 	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
-		if f.IsSet(r) {
+		if f.IsSet(r) && !f.Equal(old, r) {
 			return fmt.Errorf("%s applies only to a new %s", f.Path, schema.Noun(k.Name()))
 		}
 	}
@@ -222,8 +282,8 @@ func keepOmitted(old, r schema.Object, paths []string) {
 }
 
 func (w Write) checkNewName(k Kind, name string) error {
-	switch other := w.State.Lookup(k.Name(), name); {
-	case isDeleting(other):
+	switch other := k.lookup(w.State, name); {
+	case resource.IsDeleting(other):
 		return errDeleting(k, other)
 	case other != nil:
 		return resource.AlreadyExists(k.Name(), name)
@@ -244,7 +304,7 @@ func (w Write) rename(k Kind, r schema.Object, name string) error {
 
 // find returns the record that meta names. It checks the ID and the revision, if meta has them.
 func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
-	r := w.State.Lookup(k.Name(), meta.GetName())
+	r := k.lookup(w.State, meta.GetName())
 	if r == nil {
 		return nil, resource.NotFound(k.Name(), meta.GetName())
 	}
@@ -263,23 +323,41 @@ func merge(r, from schema.Object, paths []string) error {
 	if project := from.GetMeta().GetProject(); project != "" && record.ProjectKey(project) != r.GetMeta().GetProject() {
 		return errors.New("meta.project is output only: the call selects the project")
 	}
+	labels := maps.Clone(r.GetMeta().GetLabels())
 	source := schema.Fill(proto.CloneOf(r), from.GetMeta(), schema.Spec(from)) // SetField needs the record's type.
 	for _, path := range paths {
 		if !schema.IsWritable(path) {
 			return fmt.Errorf("cannot write %.80q (want %s)", path, strings.Join(schema.Writable(), ", "))
 		}
-		if err := schema.SetField(r.ProtoReflect(), source.ProtoReflect(), path); err != nil {
+		if key, ok := schema.LabelKey(path); ok {
+			copyLabel(r.GetMeta(), from.GetMeta(), key)
+		} else if err := schema.SetField(r.ProtoReflect(), source.ProtoReflect(), path); err != nil {
 			return err
 		}
 	}
-	return resource.CheckLabels(r.GetMeta().GetLabels())
+	meta := r.GetMeta()
+	meta.InheritedLabels = slices.DeleteFunc(meta.InheritedLabels, func(key string) bool {
+		value, kept := meta.GetLabels()[key]
+		return !kept || value != labels[key] || slices.Contains(paths, schema.LabelPath(key))
+	})
+	return resource.CheckLabels(meta.GetLabels())
+}
+
+// copyLabel sets or removes one label.
+func copyLabel(to, from *argonv1.Meta, key string) {
+	delete(to.Labels, key)
+	if value, ok := from.GetLabels()[key]; ok {
+		proto.Merge(to, &argonv1.Meta{Labels: map[string]string{key: value}})
+	}
 }
 
 func (w Write) put(ctx context.Context, old, r schema.Object) {
 	if proto.Equal(old, r) {
 		return // The revisions that other clients hold stay valid.
 	}
-	w.Env.SetChangedBy(ctx, w.State, r.GetMeta())
+	if w.Env != nil && schema.EqualAt(old, r, "meta.last_change") { // A restore has named its own user.
+		w.Env.SetChangedBy(ctx, w.State, r.GetMeta())
+	}
 	if old.GetMeta().GetRevision() == 0 { // The default project has no record before its first change.
 		w.Txn.CreateUnchecked(r)
 	} else {
@@ -288,15 +366,12 @@ func (w Write) put(ctx context.Context, old, r schema.Object) {
 }
 
 func invalid(k Kind, r schema.Object, err error) error {
+	if _, complete := errors.AsType[*resource.Error](err); complete {
+		return err
+	}
 	name := r.GetMeta().GetName()
 	err = fmt.Errorf("%s %s: %w", schema.Noun(k.Name()), name, err)
 	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInvalid, Kind: k.Name(), Name: name}, err)
-}
-
-// isDeleting reports whether a record remains only for its cleanup. r may be nil.
-func isDeleting(r schema.Object) bool {
-	pending, ok := r.(interface{ GetRemoving() bool })
-	return ok && pending.GetRemoving()
 }
 
 func errDeleting(k Kind, r schema.Object) error {

@@ -3,91 +3,85 @@ package stores
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/google/uuid"
-	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// CreateStore records a new store after it has checked the disks or the connection.
-func (s Service) CreateStore(ctx context.Context, req *argonv1.CreateStoreRequest) (*argonv1.CreateStoreResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
+// planCreation completes the record of a new store after it has checked the disks or the connection.
+func planCreation(ctx context.Context, w standard.Write, s *catalogv1.Store, spec *argonv1.StoreSpec) (err error) {
+	id, name, key, external := s.GetMeta().GetId(), s.GetMeta().GetName(), spec.GetKey(), spec.GetExternal()
+	switch {
+	case spec.GetNewUser() != "":
+		return resource.Invalidf("%s: new_user applies only to an existing store", subject(name))
+	case external == nil && key != "":
+		return resource.Invalidf("%s: a deployed store generates its own key", subject(name))
+	case external != nil && (key == "") == (external.GetKeySecret() == ""):
+		return resource.Invalidf("%s: specify either a key or a secret that holds the key", subject(name))
 	}
-	if err := cmp.Or(checkRequest(req), checkConflicts(st, req)); err != nil {
-		return nil, err
-	}
-	store := &argonv1.Store{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: req.GetName()}, Type: argonv1.VolumeStore_VOLUME_STORE_CEPH}
-	key := req.GetKey()
-	if external := req.GetSpec().GetExternal(); external != nil {
-		var found probe.Cluster
-		found, err = s.testConnection(ctx, req.GetName(), external, key)
-		store.Ceph, store.Status = proto.CloneOf(external), &argonv1.StoreStatus{DaemonAddresses: found.Addresses}
-		store.Ceph.Fsid = found.FSID
-	} else {
-		key, err = deploy.NewKey(), s.planDeployment(ctx, st, store, req.GetSpec())
-	}
-	if err != nil {
-		return nil, err
-	}
-	store.Ceph.KeySecret = cmp.Or(store.GetCeph().GetKeySecret(), "store-"+strings.ToLower(store.GetMeta().GetId()))
-	st, err = s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		txn.Create(proto.CloneOf(store)).Serialize(st.Revision)
-		if err := cmp.Or(checkConflicts(st, req), checkPoolUnused(st, store)); err != nil {
-			return err
-		}
-		return s.putKey(ctx, st, txn, store.GetCeph().GetKeySecret(), key)
-	})
-	if err != nil {
-		return nil, err
-	}
-	id := store.GetMeta().GetId()
-	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, req.GetName(), "store-created", "created")
-	return &argonv1.CreateStoreResponse{
-		Store: View(st, cmp.Or(st.Stores.Get(id), store)), Warnings: append(storeWarnings(store), clientWarnings(st)...),
-	}, nil
-}
-
-func checkRequest(req *argonv1.CreateStoreRequest) error {
-	name, spec := req.GetName(), req.GetSpec()
-	if err := resource.CheckName(catalog.KindStore, name); err != nil {
+	if err := checkConflicts(w.State, name, external); err != nil {
 		return err
 	}
-	switch external := spec.GetExternal(); {
-	case name == "mirror" || name == "local":
+	s.Type, s.Ceph = argonv1.VolumeStore_VOLUME_STORE_CEPH, external
+	if external != nil {
+		var found probe.Cluster
+		found, err = testConnection(ctx, w, s, key)
+		s.Ceph.Fsid, s.Status = found.FSID, &catalogv1.StoreStatus{DaemonAddresses: found.Addresses}
+	} else {
+		key, err = deploy.NewKey(), Service{Env: w.Env}.planDeployment(ctx, w.State, s, spec)
+	}
+	if err := cmp.Or(err, checkPoolUnused(w.State, s)); err != nil {
+		return err
+	}
+	s.Ceph.KeySecret = cmp.Or(s.GetCeph().GetKeySecret(), "store-"+strings.ToLower(id))
+	w.Txn.Serialize(w.State.Revision)
+	w.Report.Warnings = append(storeWarnings(s), clientWarnings(w.State)...)
+	w.AfterCommit(func(ctx context.Context) error {
+		w.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, name, "store-created", "created")
+		return nil
+	})
+	return putKey(ctx, w, s, key)
+}
+
+func checkName(name string) error {
+	if name == driver.MirrorName || name == driver.LocalName {
 		return resource.Invalidf("%s: the name is reserved for a built-in store", subject(name))
+	}
+	return resource.CheckName(catalog.KindStore, name)
+}
+
+func validate(s *catalogv1.Store) error {
+	switch spec, external := s.GetSpec(), s.GetSpec().GetExternal(); {
 	case spec.GetType() != 0 && spec.GetType() != argonv1.VolumeStore_VOLUME_STORE_CEPH:
-		return resource.Invalidf("%s: invalid type %s (want ceph)", subject(name), record.FormatEnum(spec.GetType()))
-	case (external == nil) == (len(spec.GetDisks()) == 0):
-		return resource.Invalidf("%s: specify either disks or an external Ceph cluster", subject(name))
-	case external == nil && req.GetKey() != "":
-		return resource.Invalidf("%s: a deployed store generates its own key", subject(name))
+		return fmt.Errorf("invalid type %s (want ceph)", record.FormatEnum(spec.GetType()))
+	case external != nil && s.GetDeployment() != nil:
+		return errors.New("the store is deployed by Argon, which manages its monitors")
+	case s.GetDeployment() == nil && (external == nil) == (len(spec.GetDisks()) == 0):
+		return errors.New("specify either disks or an external Ceph cluster")
 	case external != nil && spec.GetReplicas() != 0:
-		return externalReplicasError(name)
-	case external != nil && (req.GetKey() == "") == (external.GetKeySecret() == ""):
-		return resource.Invalidf("%s: specify either a key or a secret that holds the key", subject(name))
+		return errors.New("the store is an external Ceph cluster: set the number of replicas on its pools")
 	}
 	return nil
 }
 
 // checkConflicts returns an error if existing records prevent the creation of a store.
-func checkConflicts(st *catalog.State, req *argonv1.CreateStoreRequest) error {
-	name, external := req.GetName(), req.GetSpec().GetExternal()
-	if _, exists := resource.ByName(&st.Stores, name); exists {
-		return resource.AlreadyExists(catalog.KindStore, name)
-	}
+func checkConflicts(st *catalog.State, name string, external *argonv1.CephConnection) error {
 	if other := cephrecord.DeployedStore(st); other != nil && external == nil {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s: a cluster can deploy only one Ceph store: add the disks to store %s",
@@ -130,7 +124,7 @@ func checkPortsFree(st *catalog.State, store string) error {
 }
 
 // checkPoolUnused returns an error if another store depends on the same pool or daemons.
-func checkPoolUnused(st *catalog.State, s *argonv1.Store) error {
+func checkPoolUnused(st *catalog.State, s *catalogv1.Store) error {
 	for other := range st.Stores.Values() {
 		switch c := other.GetCeph(); {
 		case c.GetFsid() != s.GetCeph().GetFsid():
@@ -147,7 +141,7 @@ func checkPoolUnused(st *catalog.State, s *argonv1.Store) error {
 }
 
 // planDeployment fills in the record of a store that Argon deploys.
-func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *argonv1.Store, spec *argonv1.StoreSpec) error {
+func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *catalogv1.Store, spec *argonv1.StoreSpec) error {
 	store.Ceph = &argonv1.CephConnection{Fsid: uuid.NewString(), User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem}
 	store.Deployment = &argonv1.CephDeployment{}
 	for _, entry := range spec.GetDisks() {
@@ -168,7 +162,7 @@ func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *a
 	return CheckReplicas(st, store)
 }
 
-func storeWarnings(s *argonv1.Store) []string {
+func storeWarnings(s *catalogv1.Store) []string {
 	switch d := s.GetDeployment(); {
 	case d == nil:
 		return []string{"from now on, only workloads in bridged networks can connect to this Ceph cluster"}

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -42,8 +43,15 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	if req.GetDryRun() {
 		return res, appendDisk(store, disk)
 	}
-	_, err = s.change(ctx, req.GetStore(), func(_ *catalog.State, _ *catalog.Txn, next *argonv1.Store) error {
-		return appendDisk(next, disk)
+	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		next, err := editable(st, req.GetStore())
+		if err != nil {
+			return err
+		}
+		err = appendDisk(next, disk)
+		s.Env.SetChangedBy(ctx, st, next.GetMeta())
+		txn.Put(next)
+		return err
 	})
 	res.Disk = cephrecord.OSDName(disk)
 	return res, err
@@ -94,7 +102,7 @@ func (s Service) inspectDevice(ctx context.Context, req *argonv1.AddDiskRequest)
 
 // appendDisk numbers a disk and adds it to a store's record. The path of a formatted disk may be
 // reused, because a replacement often gets the name of the failed device.
-func appendDisk(store *argonv1.Store, disk *argonv1.CephDisk) error {
+func appendDisk(store *catalogv1.Store, disk *argonv1.CephDisk) error {
 	name, d := store.GetMeta().GetName(), store.GetDeployment()
 	if d == nil {
 		return resource.Errorf(resource.ReasonUnsuitable,
@@ -148,9 +156,9 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error
 }
 
 // CheckReplicas returns an error unless a deployed store has a server for each replica.
-func CheckReplicas(st *catalog.State, s *argonv1.Store) error {
+func CheckReplicas(st *catalog.State, s *catalogv1.Store) error {
 	name, replicas := s.GetMeta().GetName(), int(s.GetDeployment().GetReplicas())
-	if replicas > resource.MaxReplicas {
+	if replicas < 1 || replicas > resource.MaxReplicas {
 		return resource.Invalidf("%s: invalid number of replicas %d (want 1 to %d)", subject(name), replicas, resource.MaxReplicas)
 	}
 	if servers := len(cephlayout.DataServers(st, s)); servers < replicas {

@@ -10,16 +10,20 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 )
 
-// Service implements the operations on stores.
+// Service implements the operations on the disks of stores.
 type Service struct {
 	Env *resource.Env
 }
@@ -28,63 +32,58 @@ func subject(name string) resource.Object {
 	return resource.Object{Kind: catalog.KindStore, Name: name}
 }
 
-// ListStores returns one page of stores.
-func (s Service) ListStores(ctx context.Context, req *argonv1.ListStoresRequest) (*argonv1.ListStoresResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
+// Kind returns the rules of stores.
+func Kind() standard.Kind {
+	return standard.Rules[*catalogv1.Store, *argonv1.Store]{
+		CheckName: checkName, Validate: validate, Derive: specOf, Expand: expand, Delete: planDeletion,
+		View: View, Show: hideFromTenants,
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Stores, req.GetNamePrefix()), func(*argonv1.Store) bool { return true })
-	if err != nil {
-		return nil, err
-	}
-	views := resource.MapViews(st, list, View)
-	resource.CallerScope(ctx, st).RedactStores(views...)
-	return &argonv1.ListStoresResponse{Stores: views, NextPageToken: next}, nil
 }
 
-// GetStore returns one store.
-func (s Service) GetStore(ctx context.Context, req *argonv1.GetStoreRequest) (*argonv1.GetStoreResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
+func specOf(st *catalog.State, s *catalogv1.Store) proto.Message {
+	spec := &argonv1.StoreSpec{Type: s.GetType(), Replicas: s.GetDeployment().GetReplicas()}
+	if s.GetDeployment() == nil {
+		spec.External = s.GetCeph()
 	}
-	store, ok := resource.ByName(&st.Stores, req.GetName())
-	if !ok {
-		return nil, resource.NotFound(catalog.KindStore, req.GetName())
-	}
-	v := View(st, store)
-	resource.CallerScope(ctx, st).RedactStores(v)
-	return &argonv1.GetStoreResponse{Store: v}, nil
-}
-
-// View returns the API view of a store.
-func View(st *catalog.State, s *argonv1.Store) *argonv1.StoreView {
-	name, d := s.GetMeta().GetName(), s.GetDeployment()
-	v := &argonv1.StoreView{
-		Store: s, Spec: &argonv1.StoreSpec{Type: s.GetType(), Replicas: d.GetReplicas()},
-		IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name,
-		Volumes:   uint32(len(slices.Collect(st.VolumesIn(name)))), Shares: uint32(len(slices.Collect(st.SharesIn(name)))),
-	}
-	if d == nil {
-		v.Spec.External = s.GetCeph()
-		return v
-	}
-	v.FailureDomain, v.ServerNames = cephlayout.Layout(st, s).FailureDomain, map[string]string{}
-	for _, m := range d.GetMonitors() {
-		v.ServerNames[m.GetServerId()] = resource.ServerName(st, m.GetServerId())
-	}
-	for _, disk := range d.GetDisks() {
-		server := resource.ServerName(st, disk.GetServerId())
-		if v.ServerNames[disk.GetServerId()] = server; !disk.GetLeaving() {
-			v.Spec.Disks = append(v.Spec.Disks, server+":"+disk.GetPath())
+	for _, disk := range s.GetDeployment().GetDisks() {
+		if !disk.GetLeaving() {
+			spec.Disks = append(spec.Disks, resource.ServerName(st, disk.GetServerId())+":"+disk.GetPath())
 		}
 	}
-	return v
+	return spec
+}
+
+// View returns the public form of a store.
+func View(st *catalog.State, s *catalogv1.Store) *argonv1.Store {
+	name := s.GetMeta().GetName()
+	status := schema.Pick(&argonv1.StoreStatus{
+		IsDefault: st.Cluster.GetSettings().GetDefaultStore() == name, ServerNames: map[string]string{},
+		Volumes: uint32(len(slices.Collect(st.VolumesIn(name)))), Shares: uint32(len(slices.Collect(st.SharesIn(name)))),
+	}, s, s.GetStatus())
+	if s.GetDeployment() != nil {
+		status.FailureDomain = cephlayout.Layout(st, s).FailureDomain
+	}
+	for _, m := range s.GetDeployment().GetMonitors() {
+		status.ServerNames[m.GetServerId()] = resource.ServerName(st, m.GetServerId())
+	}
+	for _, disk := range s.GetDeployment().GetDisks() {
+		status.ServerNames[disk.GetServerId()] = resource.ServerName(st, disk.GetServerId())
+	}
+	return resource.Present(st, &argonv1.Store{Status: status}, s, specOf(st, s))
+}
+
+// hideFromTenants reduces a store to what a tenant needs to choose one.
+func hideFromTenants(_ *catalog.State, caller authz.Rights, s *catalogv1.Store, out *argonv1.Store) bool {
+	if caller.Cluster == authz.None {
+		out.Meta = &argonv1.Meta{Id: s.GetMeta().GetId(), Name: s.GetMeta().GetName()}
+		out.Spec = &argonv1.StoreSpec{Type: s.GetType()}
+		out.Status = &argonv1.StoreStatus{Health: s.GetStatus().GetHealth(), IsDefault: out.GetStatus().GetIsDefault()}
+	}
+	return true
 }
 
 // editable returns a copy of the named store's record, unless the store is being removed.
-func editable(st *catalog.State, name string) (*argonv1.Store, error) {
+func editable(st *catalog.State, name string) (*catalogv1.Store, error) {
 	store, ok := resource.ByName(&st.Stores, name)
 	if !ok {
 		return nil, resource.NotFound(catalog.KindStore, name)
@@ -112,93 +111,50 @@ func GuardDefault(st *catalog.State, txn *catalog.Txn, name string) error {
 	return nil
 }
 
-// change updates a store's record.
-func (s Service) change(
-	ctx context.Context, name string, edit func(*catalog.State, *catalog.Txn, *argonv1.Store) error,
-) (*argonv1.StoreView, error) {
-	var next *argonv1.Store
-	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		if next, err = editable(st, name); err != nil {
+func expand(ctx context.Context, w standard.Write, old, s *catalogv1.Store) error {
+	spec := s.GetSpec()
+	s.Spec = nil
+	if old == nil {
+		return planCreation(ctx, w, s, spec)
+	}
+	if spec.GetReplicas() != old.GetSpec().GetReplicas() {
+		s.Deployment.Replicas = spec.GetReplicas()
+		if err := CheckReplicas(w.State, s); err != nil {
 			return err
 		}
-		if err := edit(st, txn, next); err != nil {
-			return err
-		}
-		s.Env.SetChangedBy(ctx, st, next.GetMeta())
-		txn.Put(next)
+		w.Report.Warnings = storeWarnings(s)
+	}
+	s.Ceph = cmp.Or(spec.GetExternal(), s.GetCeph())
+	s.Ceph.User = cmp.Or(spec.GetNewUser(), s.GetCeph().GetUser())
+	if spec.GetKey() == "" && proto.Equal(old.GetCeph(), s.GetCeph()) {
 		return nil
+	}
+	if _, err := testConnection(ctx, w, s, spec.GetKey()); err != nil {
+		return err
+	}
+	if spec.GetKey() != "" && len(slices.Collect(w.State.VolumesIn(s.GetMeta().GetName()))) > 0 {
+		w.Warnf("attached volumes use the old key until they are attached again: keep the old key valid until then")
+	}
+	return putKey(ctx, w, s, spec.GetKey())
+}
+
+func planDeletion(_ context.Context, w standard.Write, s *catalogv1.Store) error {
+	if err := checkRemovable(w.State, s, w.Deletion.GetAbandon()); err != nil {
+		return err
+	}
+	w.Txn.Serialize(w.State.Revision) // An app may be starting to use the store.
+	s.Removing = true
+	if d := s.GetDeployment(); d != nil {
+		cephrecord.DropCephServers(d, func(serverID string) bool { return !w.State.Leases.Has(serverID) })
+	}
+	w.AfterCommit(func(ctx context.Context) error {
+		_, err := w.Env.Await(ctx, func(st *catalog.State) bool { return !st.Stores.Has(s.GetMeta().GetId()) })
+		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return View(st, cmp.Or(st.Stores.Get(next.GetMeta().GetId()), next)), nil
+	return nil
 }
 
-// SetStore changes a store's key, the replicas of a deployed store, or the monitors of an external one.
-func (s Service) SetStore(ctx context.Context, req *argonv1.SetStoreRequest) (*argonv1.SetStoreResponse, error) {
-	current, err := s.GetStore(ctx, &argonv1.GetStoreRequest{Name: req.GetName()})
-	if err != nil {
-		return nil, err
-	}
-	old := current.GetStore().GetStore()
-	switch deployed := old.GetDeployment() != nil; {
-	case deployed && req.GetMonitors() != "":
-		return nil, resource.Invalidf("%s is deployed by Argon, which manages its monitors", subject(req.GetName()))
-	case !deployed && req.GetReplicas() != 0:
-		return nil, externalReplicasError(req.GetName())
-	case req.GetUser()+req.GetKey() != "" && req.GetReplicas() != 0:
-		return nil, resource.Invalidf("%s: change the key and the number of replicas in separate requests", subject(req.GetName()))
-	case !deployed || req.GetUser()+req.GetKey() != "":
-		return s.reconnect(ctx, old, req)
-	}
-	v, err := s.change(ctx, req.GetName(), func(st *catalog.State, _ *catalog.Txn, next *argonv1.Store) error {
-		if next.GetMeta().GetId() != old.GetMeta().GetId() {
-			return changedError(req.GetName())
-		}
-		next.Deployment.Replicas = cmp.Or(req.GetReplicas(), next.GetDeployment().GetReplicas())
-		return cmp.Or(resource.CheckRevision(catalog.KindStore, next.GetMeta(), req), CheckReplicas(st, next))
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.SetStoreResponse{Store: v, Warnings: storeWarnings(v.GetStore())}, nil
-}
-
-func changedError(name string) error {
-	return resource.Errorf(resource.ReasonConflict, "%s was changed by another request: try again", subject(name))
-}
-
-// RemoveStore removes an unused store, and returns once its record is gone.
-func (s Service) RemoveStore(ctx context.Context, req *argonv1.RemoveStoreRequest) (*argonv1.RemoveStoreResponse, error) {
-	var id string
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		old, ok := resource.ByName(&st.Stores, req.GetName())
-		if !ok {
-			return resource.NotFound(catalog.KindStore, req.GetName())
-		}
-		if err := cmp.Or(resource.CheckRevision(catalog.KindStore, old.GetMeta(), req),
-			checkRemovable(st, old, req.GetForce())); err != nil {
-			return err
-		}
-		next := proto.CloneOf(old)
-		txn.Serialize(st.Revision) // An app may be starting to use the store.
-		id, next.Removing = next.GetMeta().GetId(), true
-		if d := next.GetDeployment(); d != nil {
-			cephrecord.DropCephServers(d, func(serverID string) bool { return !st.Leases.Has(serverID) })
-		}
-		txn.Put(next)
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	if _, err := s.Env.Await(ctx, func(st *catalog.State) bool { return !st.Stores.Has(id) }); err != nil {
-		return nil, err
-	}
-	return &argonv1.RemoveStoreResponse{}, nil
-}
-
-func checkRemovable(st *catalog.State, s *argonv1.Store, force bool) error {
+func checkRemovable(st *catalog.State, s *catalogv1.Store, force bool) error {
 	name := s.GetMeta().GetName()
 	var volumes, shares, down []string
 	for _, v := range resource.SortByName(st.VolumesIn(name)) {

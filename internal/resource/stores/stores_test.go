@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
@@ -14,8 +15,8 @@ func TestRemovalWaitsForVolumes(t *testing.T) {
 	for _, removing := range []bool{false, true} {
 		for _, force := range []bool{false, true} {
 			st := catalog.NewState()
-			st.Volumes.Put("V", &argonv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "db"}, StoreName: "big", Removing: removing})
-			err := checkRemovable(st, &argonv1.Store{Meta: &argonv1.Meta{Name: "big"}}, force)
+			st.Volumes.Put("V", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "db"}, StoreName: "big", Removing: removing})
+			err := checkRemovable(st, &catalogv1.Store{Meta: &argonv1.Meta{Name: "big"}}, force)
 			if allowed := removing && force; (err == nil) != allowed {
 				t.Errorf("removing %t, force %t: got %v", removing, force, err)
 			}

@@ -42,16 +42,16 @@ func TestDetachedOutcomes(t *testing.T) {
 		{argonv1connect.MachineServiceMigrateMachineProcedure, running, `assignment{migration{id:"2"}}`},
 		{argonv1connect.MachineServiceMigrateMachineProcedure, succeeded, `assignment{migration{id:"3"} last_migration{id:"2"}}`},
 		{argonv1connect.MachineServiceMigrateMachineProcedure, failed, `assignment{last_migration{id:"2" failure:"timeout"}}`},
-		{argonv1connect.AppServiceSetAppProcedure, running, `revision:2 updating:true`},
-		{argonv1connect.AppServiceSetAppProcedure, succeeded, `revision:2`},
-		{argonv1connect.AppServiceSetAppProcedure, canceled, `revision:3 history{revision:2}`},
-		{argonv1connect.AppServiceSetAppProcedure, failed, `revision:3 history{revision:2 failure:"unhealthy"}`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#app", running, `revision:2 updating:true`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#app", succeeded, `revision:2`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#app", canceled, `revision:3 history{revision:2}`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#app", failed, `revision:3 history{revision:2 failure:"unhealthy"}`},
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, running, `scrub{requested:2 finished:1}`},
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, failed, `scrub{requested:2 finished:2 unresolved:1}`},
 		{argonv1connect.VolumeServiceFlattenVolumeProcedure, running, `base{flattening:true}`},
-		{argonv1connect.VolumeServiceSetVolumeProcedure, running, `move{store:"2"}`},
-		{argonv1connect.VolumeServiceSetVolumeProcedure, succeeded, `store_name:"2"`},
-		{argonv1connect.VolumeServiceSetVolumeProcedure, canceled, `store_name:"1"`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", running, `move{store:"2"}`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", succeeded, `store_name:"2"`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", canceled, `store_name:"1"`},
 		{argonv1connect.SnapshotServiceRollBackProcedure, running, `rollback_to:1`},
 	} {
 		st := resourcetest.NewState("a")
@@ -61,11 +61,11 @@ func TestDetachedOutcomes(t *testing.T) {
 		}
 		switch task.GetKind() {
 		case catalog.KindMachine:
-			st.Machines.Put("x", parse(t, &argonv1.Machine{}, c.subject))
+			st.Machines.Put("x", parse(t, &catalogv1.Machine{}, c.subject))
 		case catalog.KindApp:
-			st.Apps.Put("x", parse(t, &argonv1.App{}, c.subject))
+			st.Apps.Put("x", parse(t, &catalogv1.App{}, c.subject))
 		case catalog.KindVolume:
-			st.Volumes.Put("x", parse(t, &argonv1.Volume{}, c.subject))
+			st.Volumes.Put("x", parse(t, &catalogv1.Volume{}, c.subject))
 		}
 		if got := advance(st, task); got.GetState() != c.want {
 			t.Errorf("with %s: got %v, want %v", c.subject, got, c.want)
@@ -145,9 +145,9 @@ func TestBlockedRolloutEnds(t *testing.T) {
 		{``, time.Hour, false},
 	} {
 		st, task := catalog.NewState(), parse(t, &argonv1.Task{}, `meta{created{}} subject_id:"g" attempt:"2"`)
-		task.State, task.Procedure = running, argonv1connect.AppServiceSetAppProcedure
+		task.State, task.Procedure = running, argonv1connect.ResourceServiceUpdateResourceProcedure+"#app"
 		st.Tasks.Put("t", task)
-		st.Apps.Put("g", parse(t, &argonv1.App{}, "revision:2 updating:true "+c.app))
+		st.Apps.Put("g", parse(t, &catalogv1.App{}, "revision:2 updating:true "+c.app))
 		ended := planPass(nil, st, time.Unix(0, 0).Add(c.age)).ended
 		if (len(ended) == 1 && ended[0].GetState() == failed) != c.ends {
 			t.Errorf("%+v: ended tasks: %v", c, ended)

@@ -6,8 +6,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // operation describes an RPC that is recorded as a task.
@@ -29,7 +31,7 @@ type operation struct {
 	cancel func(ctx context.Context, env *resource.Env, t *argonv1.Task) error
 }
 
-// operations lists the RPCs that are tasks, by procedure.
+// operations lists the RPCs that are tasks, by the result of Procedure.
 var operations = map[string]operation{
 	argonv1connect.ImageServiceImportImageProcedure:   {kind: catalog.KindImage, title: "Import image %s", interruptible: true},
 	argonv1connect.VolumeServiceImportVolumeProcedure: {kind: catalog.KindVolume, title: "Import volume %s", interruptible: true},
@@ -54,7 +56,7 @@ var operations = map[string]operation{
 	argonv1connect.TaskServiceCreateUploadProcedure:       {kind: catalog.KindImage, title: "Upload image %s", interruptible: true},
 	argonv1connect.SnapshotServiceCreateSnapshotProcedure: {kind: catalog.KindVolume, title: "Take a snapshot of %s"},
 
-	argonv1connect.MachineServiceCreateMachineProcedure: {
+	argonv1connect.ResourceServiceCreateResourceProcedure + "#machine": {
 		kind: catalog.KindMachine, title: "Create machine %s", begin: beginStart, track: trackStart,
 	},
 	argonv1connect.MachineServiceCloneMachineProcedure: {
@@ -74,14 +76,14 @@ var operations = map[string]operation{
 		kind: catalog.KindMachine, title: "Live-migrate machine %s", begin: beginMigration, track: trackMigration,
 		cancel: cancelMigration,
 	},
-	argonv1connect.AppServiceSetAppProcedure:      rollout("Update app %s"),
-	argonv1connect.AppServiceRollBackAppProcedure: rollout("Roll back app %s"),
-	argonv1connect.AppServiceRestartAppProcedure:  rollout("Restart app %s"),
+	argonv1connect.ResourceServiceUpdateResourceProcedure + "#app": rollout("Update app %s"),
+	argonv1connect.AppServiceRollBackAppProcedure:                  rollout("Roll back app %s"),
+	argonv1connect.AppServiceRestartAppProcedure:                   rollout("Restart app %s"),
 	argonv1connect.VolumeServiceScrubVolumeProcedure: {
 		kind: catalog.KindVolume, title: "Scrub volume %s", begin: beginScrub, track: trackScrub,
 	},
 	argonv1connect.VolumeServiceFlattenVolumeProcedure: {kind: catalog.KindVolume, title: "Flatten volume %s", track: trackFlatten},
-	argonv1connect.VolumeServiceSetVolumeProcedure: {
+	argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume": {
 		kind: catalog.KindVolume, title: "Move volume %s", begin: beginMove, track: trackMove, cancel: cancelMove,
 	},
 	argonv1connect.SnapshotServiceRollBackProcedure: {kind: catalog.KindVolume, title: "Roll back volume %s", track: trackRollback},
@@ -100,6 +102,15 @@ var operations = map[string]operation{
 	},
 }
 
+// Procedure returns the procedure of a call's task. For a standard method, it is followed by "#" and the kind.
+func Procedure(procedure string, request any) string {
+	if req, ok := request.(standard.Mutation); ok && !req.GetValidateOnly() {
+		kind, _ := schema.Subject(req)
+		return procedure + "#" + kind
+	}
+	return procedure
+}
+
 // Observes reports whether calls of a procedure must be passed to Recorder.Observe.
 func Observes(procedure string) bool {
 	_, ok := operations[procedure]
@@ -116,9 +127,9 @@ func (o operation) requestedSubject(request any) (kind, name string) {
 	case *argonv1.ExportVolumeRequest:
 		name = r.GetVolume()
 	case *argonv1.ImportMachineRequest:
-		name = r.GetMachine().GetName()
+		name = r.GetMachine().GetMeta().GetName()
 	case *argonv1.CreateMachineFromUrlRequest:
-		name = r.GetMachine().GetName()
+		name = r.GetMachine().GetMeta().GetName()
 	case *argonv1.CreateSnapshotRequest:
 		if name = r.GetVolume(); name == "" {
 			return catalog.KindMachine, r.GetMachine()
@@ -135,25 +146,27 @@ func subjectID(st *catalog.State, t *argonv1.Task) string {
 }
 
 type (
-	machineResponse interface{ GetMachine() *argonv1.MachineView }
-	appResponse     interface{ GetApp() *argonv1.AppView }
-	volumeResponse  interface{ GetVolume() *argonv1.VolumeView }
+	machineResponse interface{ GetMachine() *argonv1.Machine }
+	appResponse     interface{ GetApp() *argonv1.App }
+	volumeResponse  interface{ GetVolume() *argonv1.Volume }
 )
 
 // subjectsOf returns the objects on which a call has started work. A nil entry is the cluster.
 func subjectsOf(response any) (subjects []*argonv1.Meta) {
 	switch r := response.(type) {
+	case *argonv1.Resource:
+		return append(subjects, schema.Unwrap(r).GetMeta())
 	case machineResponse:
-		return append(subjects, r.GetMachine().GetMachine().GetMeta())
+		return append(subjects, r.GetMachine().GetMeta())
 	case appResponse:
-		return append(subjects, r.GetApp().GetApp().GetMeta())
+		return append(subjects, r.GetApp().GetMeta())
 	case volumeResponse:
-		return append(subjects, r.GetVolume().GetVolume().GetMeta())
+		return append(subjects, r.GetVolume().GetMeta())
 	case *argonv1.DrainServerResponse:
 		return append(subjects, r.GetServer().GetServer().GetMeta())
 	case *argonv1.RollBackResponse:
 		for _, v := range r.GetVolumes() {
-			subjects = append(subjects, v.GetVolume().GetMeta())
+			subjects = append(subjects, v.GetMeta())
 		}
 		return subjects
 	}

@@ -154,6 +154,9 @@ func (*detachedCall) Received(any) {}
 func (*detachedCall) Finish(err error) error { return err }
 
 func (c *detachedCall) Sent(response any) {
+	if r, ok := response.(interface{ GetResource() *argonv1.Resource }); ok {
+		response = r.GetResource()
+	}
 	c.once.Do(func() {
 		for _, t := range startedTasks(c.env.View.State(), c.draft, response) {
 			c.recorder.spawn(t, func(ctx context.Context) { c.create(ctx, t) })

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -102,7 +103,7 @@ func checkCancelable(st *catalog.State, t *argonv1.Task) error {
 }
 
 func cancelMigration(ctx context.Context, env *resource.Env, t *argonv1.Task) error {
-	_, err := env.Store.Machines.Update(ctx, t.GetSubjectId(), func(m *argonv1.Machine) error {
+	_, err := env.Store.Machines.Update(ctx, t.GetSubjectId(), func(m *catalogv1.Machine) error {
 		if m.GetAssignment().GetMigration().GetId() != t.GetAttempt() {
 			return catalog.ErrUnchanged
 		}
@@ -113,7 +114,7 @@ func cancelMigration(ctx context.Context, env *resource.Env, t *argonv1.Task) er
 }
 
 func cancelMove(ctx context.Context, env *resource.Env, t *argonv1.Task) error {
-	_, err := env.Store.Volumes.Update(ctx, t.GetSubjectId(), func(v *argonv1.Volume) error {
+	_, err := env.Store.Volumes.Update(ctx, t.GetSubjectId(), func(v *catalogv1.Volume) error {
 		if v.GetMove().GetStore() != t.GetAttempt() {
 			return catalog.ErrUnchanged
 		}

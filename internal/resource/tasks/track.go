@@ -74,7 +74,7 @@ func trackRunner(st *catalog.State, t *argonv1.Task) {
 }
 
 func beginStart(_ *catalog.State, _ *argonv1.Task, response any) bool {
-	return record.ToRun(response.(machineResponse).GetMachine().GetMachine())
+	return !response.(machineResponse).GetMachine().GetSpec().GetStopped()
 }
 
 func trackStart(st *catalog.State, t *argonv1.Task) {
@@ -104,7 +104,7 @@ func trackStop(st *catalog.State, t *argonv1.Task) {
 }
 
 func beginMigration(st *catalog.State, t *argonv1.Task, response any) bool {
-	a := response.(machineResponse).GetMachine().GetMachine().GetAssignment()
+	a := response.(machineResponse).GetMachine().GetStatus()
 	t.Attempt = cmp.Or(a.GetMigration().GetId(), a.GetLastMigration().GetId())
 	t.Description += " to " + resource.ServerName(st, cmp.Or(a.GetMigration().GetToServerId(), a.GetLastMigration().GetToServerId()))
 	return true
@@ -128,9 +128,9 @@ func trackMigration(st *catalog.State, t *argonv1.Task) {
 }
 
 func beginRollout(_ *catalog.State, t *argonv1.Task, response any) bool {
-	app := response.(appResponse).GetApp().GetApp()
-	t.Attempt = fmt.Sprint(app.GetRevision())
-	return app.GetUpdating()
+	app := response.(appResponse).GetApp()
+	t.Attempt = fmt.Sprint(app.GetStatus().GetRevision())
+	return app.GetStatus().GetUpdating()
 }
 
 func trackRollout(st *catalog.State, t *argonv1.Task) {
@@ -204,7 +204,7 @@ func trackFlatten(st *catalog.State, t *argonv1.Task) {
 }
 
 func beginMove(_ *catalog.State, t *argonv1.Task, response any) bool {
-	t.Attempt = response.(volumeResponse).GetVolume().GetVolume().GetMove().GetStore()
+	t.Attempt = response.(volumeResponse).GetVolume().GetStatus().GetMove().GetStore()
 	t.Description += " to store " + t.GetAttempt()
 	return t.GetAttempt() != ""
 }

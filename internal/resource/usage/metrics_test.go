@@ -33,15 +33,15 @@ func newMetrics(t *testing.T) Service {
 		t.Fatal(err)
 	}
 	meta := func(name, project string) *argonv1.Meta { return &argonv1.Meta{Id: name, Name: name, Project: project} }
-	running := &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
+	running := &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING}
 	ctx, txn := t.Context(), store.Txn()
 	txn.Create(&argonv1.Server{Meta: meta("a", ""), Roles: record.AllRoles(), VoterRole: argonv1.VoterRole_VOTER_ROLE_VOTER})
 	txn.Create(&argonv1.Server{Meta: meta("b", ""), Roles: []argonv1.Role{record.RoleCompute}})
 	txn.CreateUnchecked(&catalogv1.Project{Meta: meta("team", "")})
 	txn.CreateUnchecked(&catalogv1.User{Meta: meta("ann", ""), Spec: &argonv1.UserSpec{Roles: []*argonv1.RoleBinding{{Project: "team", Role: authz.Viewer}}}})
 	txn.Create(&argonv1.Credential{Meta: meta("T", ""), UserId: "ann"})
-	txn.Create(&argonv1.Machine{Meta: meta("web", ""), Assignment: &argonv1.Assignment{ServerId: "a"}, Status: running})
-	db := &argonv1.Machine{Meta: meta("db", "team"), Assignment: &argonv1.Assignment{ServerId: "b"}, Status: running}
+	txn.Create(&catalogv1.Machine{Meta: meta("web", ""), Assignment: &catalogv1.Assignment{ServerId: "a"}, Status: running})
+	db := &catalogv1.Machine{Meta: meta("db", "team"), Assignment: &catalogv1.Assignment{ServerId: "b"}, Status: running}
 	if err := errors.Join(txn.Commit(ctx), store.Machines.Create(ctx, db)); err != nil {
 		t.Fatal(err)
 	}

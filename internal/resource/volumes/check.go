@@ -7,6 +7,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -53,7 +54,7 @@ func CheckReplicas(name string, n uint32) (uint32, error) {
 
 // CheckFree returns an error if the volume belongs to a workload or a checkpoint, or is being
 // removed.
-func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
+func CheckFree(st *catalog.State, v *catalogv1.Volume, what string) error {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what, resource.Object{Kind: "volume", Name: name})
@@ -84,7 +85,7 @@ func CheckFree(st *catalog.State, v *argonv1.Volume, what string) error {
 }
 
 // checkNotReserved returns an error if an app would mount the volume in its next instance.
-func checkNotReserved(st *catalog.State, v *argonv1.Volume, what string) error {
+func checkNotReserved(st *catalog.State, v *catalogv1.Volume, what string) error {
 	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
 	users := appplan.Mounting(st.InProjectOf(v), is.Name)
 	if len(users) == 0 {
@@ -97,7 +98,7 @@ func checkNotReserved(st *catalog.State, v *argonv1.Volume, what string) error {
 
 // CheckNotInternal returns an error if the volume is an internal one that stores a checkpoint's
 // memory, or if a restore job has yet to hand it over.
-func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
+func CheckNotInternal(st *catalog.State, v *catalogv1.Volume, what string) error {
 	if id := v.GetBackupJobId(); id != "" {
 		return resource.Errorf(resource.ReasonInUse, "%s: %s belongs to restore job %s: wait for the job, or cancel it",
 			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, id)
@@ -111,7 +112,7 @@ func CheckNotInternal(st *catalog.State, v *argonv1.Volume, what string) error {
 }
 
 // checkRestored returns an error if a restore from a backup is still working on the volume.
-func checkRestored(v *argonv1.Volume, what string) error {
+func checkRestored(v *catalogv1.Volume, what string) error {
 	if v.GetRestore() == nil && v.GetBackupJobId() == "" {
 		return nil
 	}
@@ -123,7 +124,7 @@ func checkRestored(v *argonv1.Volume, what string) error {
 }
 
 // CheckUnused is like CheckFree, but also returns an error if a client is connected to the volume.
-func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
+func CheckUnused(st *catalog.State, v *catalogv1.Volume, what string) error {
 	if err := CheckFree(st, v, what); err != nil {
 		return err
 	}
@@ -138,7 +139,7 @@ func CheckUnused(st *catalog.State, v *argonv1.Volume, what string) error {
 
 // CheckIdle returns an error if the volume's data may be in use: by a connected client, or by a
 // machine that is running, starting or suspended.
-func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
+func CheckIdle(st *catalog.State, v *catalogv1.Volume, what string) error {
 	if m := MachineUsing(st, v); m != nil && (record.Active(m) || record.ToSuspend(m)) {
 		if record.IsFileServer(m.GetSpec()) {
 			return resource.Errorf(resource.ReasonRunning,
@@ -159,7 +160,7 @@ func CheckIdle(st *catalog.State, v *argonv1.Volume, what string) error {
 }
 
 // MachineUsing returns the machine that has the volume as a disk, or nil.
-func MachineUsing(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
+func MachineUsing(st *catalog.State, v *catalogv1.Volume) *catalogv1.Machine {
 	for m := range st.MachinesOf(v.GetMeta().GetId()) {
 		return m
 	}
@@ -168,7 +169,7 @@ func MachineUsing(st *catalog.State, v *argonv1.Volume) *argonv1.Machine {
 
 // DescribeOwner names a machine, a share, or the app that an instance belongs to, for use in an
 // error message.
-func DescribeOwner(m *argonv1.Machine) string {
+func DescribeOwner(m *catalogv1.Machine) string {
 	if c := m.GetInstanceOf(); c != nil && !record.IsFileServer(m.GetSpec()) {
 		return "app " + c.GetApp()
 	}

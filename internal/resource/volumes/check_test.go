@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -48,7 +49,7 @@ func TestFindPromotable(t *testing.T) {
 		st.Servers.Put("A", &argonv1.Server{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Roles: record.AllRoles()})
 		st.Servers.Put("B", &argonv1.Server{Meta: &argonv1.Meta{Id: "B", Name: "b"}, Roles: record.AllRoles()})
 		st.Leases.Put("A", &argonv1.Lease{})
-		st.Volumes.Put("V", &argonv1.Volume{
+		st.Volumes.Put("V", &catalogv1.Volume{
 			Meta:       &argonv1.Meta{Id: "V", Name: "data"},
 			Attachment: &argonv1.Attachment{ServerId: "A"},
 			Replicas:   []*argonv1.Replica{{Id: 1, ServerId: "A", State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC}, {Id: 2, ServerId: "B", State: resourcetest.InSync}},
@@ -68,7 +69,7 @@ func TestFindPromotable(t *testing.T) {
 			st.Volumes.Get("V").Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_CREATING
 		}},
 		"being served": {connect.CodeFailedPrecondition, func(st *catalog.State, _ *argonv1.PromoteReplicaRequest) {
-			st.VolumeStatus.Put("V", &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
+			st.VolumeStatus.Put("V", &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
 		}},
 	} {
 		t.Run(says, func(t *testing.T) {
@@ -84,7 +85,7 @@ func TestFindPromotable(t *testing.T) {
 }
 
 func TestDescribeLoss(t *testing.T) {
-	v := &argonv1.Volume{Epoch: 5}
+	v := &catalogv1.Volume{Epoch: 5}
 	r := &argonv1.Replica{State: resourcetest.InSync, Incarnation: 7}
 	for says, c := range map[string]struct {
 		r     *argonv1.Replica

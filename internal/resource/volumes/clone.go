@@ -4,10 +4,11 @@ import (
 	"cmp"
 	"context"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
 )
 
 // CloneVolume creates a volume from a snapshot of another volume, and takes that snapshot first if
@@ -29,7 +30,7 @@ func (s Service) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 		}
 		defer remove()
 	}
-	var clone *argonv1.Volume
+	var clone *catalogv1.Volume
 	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		source, ok := resource.ByName(&st.Volumes, req.GetName())
 		if !ok {
@@ -47,11 +48,12 @@ func (s Service) CloneVolume(ctx context.Context, req *argonv1.CloneVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	created, err := s.awaitCreated(ctx, clone.GetMeta())
+	st, err = awaitCreated(ctx, s.Env, clone.GetMeta())
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CloneVolumeResponse{Volume: created.GetVolume(), Warnings: created.GetWarnings()}, nil
+	clone = st.Volumes.Get(clone.GetMeta().GetId())
+	return &argonv1.CloneVolumeResponse{Volume: apiview.Volume(st, clone), Warnings: MissingReplicaWarnings(st, clone)}, nil
 }
 
 func checkNewName(st *catalog.State, name string) error {
@@ -59,26 +61,4 @@ func checkNewName(st *catalog.State, name string) error {
 		return resource.AlreadyExists("volume", name)
 	}
 	return resource.CheckName("volume", name)
-}
-
-// rename changes a volume's name, unless the new name is empty. Machines refer to volumes by ID. Apps
-// refer to them by name, and would replace a renamed volume with an empty one.
-func rename(st *catalog.State, v *argonv1.Volume, to string) error {
-	name := v.GetMeta().GetName()
-	if to == "" || to == name {
-		return nil
-	}
-	what := "rename volume " + name
-	if err := cmp.Or(checkNewName(st, to), CheckNotInternal(st, v, what),
-		resource.CheckRenamable(st, catalog.KindVolume, v.GetMeta())); err != nil {
-		return err
-	}
-	if record.IsContainer(MachineUsing(st, v)) {
-		return CheckFree(st, v, what)
-	}
-	if err := checkNotReserved(st, v, what); err != nil {
-		return err
-	}
-	v.Meta.Name = to
-	return nil
 }

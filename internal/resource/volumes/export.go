@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -82,7 +83,7 @@ func (s Service) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 
 // exportPlan describes the source and format of an export.
 type exportPlan struct {
-	volume         *argonv1.Volume
+	volume         *catalogv1.Volume
 	snapshot, base *argonv1.Snapshot // base is nil for a full export
 	cluster        string
 	format         string

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -64,7 +65,7 @@ func (s Service) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	var v *argonv1.Volume
+	var v *catalogv1.Volume
 	if header.GetFormat() == formatStream || header.GetFormat() == "" && stream.HasMagic(head) {
 		v, err = i.importStream(ctx, data)
 	} else {
@@ -95,7 +96,7 @@ type importer struct {
 }
 
 // importImage creates a volume from a disk image.
-func (i *importer) importImage(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+func (i *importer) importImage(ctx context.Context, data io.Reader) (*catalogv1.Volume, error) {
 	if err := i.checkNameAvailable(ctx); err != nil {
 		return nil, err
 	}
@@ -133,12 +134,12 @@ func (i *importer) checkNameAvailable(ctx context.Context) error {
 // write has returned. On failure, the volume is removed.
 func (i *importer) createAndFill(
 	ctx context.Context, size uint64, write func(context.Context, resource.Connection) error,
-) (*argonv1.Volume, error) {
+) (*catalogv1.Volume, error) {
 	run, err := CurrentDaemonRun(ctx, i.Env)
 	if err != nil {
 		return nil, err
 	}
-	var v *argonv1.Volume
+	var v *catalogv1.Volume
 	err = i.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		v, err = PlanCreate(i.Env, st, txn, CreateOptions{
 			Name: i.header.GetName(), Size: size, Replicas: i.header.GetReplicas(),
@@ -157,7 +158,7 @@ func (i *importer) createAndFill(
 		err = i.withConnection(ctx, id, write)
 	}
 	if err == nil {
-		v, err = i.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+		v, err = i.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 			if v.GetRemoving() {
 				return resource.Errorf(resource.ReasonBeingRemoved, "the volume was removed during the import")
 			}
@@ -205,7 +206,7 @@ func (i *importer) withConnection(ctx context.Context, id string, write func(con
 func (i *importer) removePartial(ctx context.Context, id string) error {
 	err := i.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if v := st.Volumes.Get(id); v != nil && !v.GetRemoving() {
-			return PlanRemove(i.Env, st, txn, v)
+			return PlanRemove(st, txn, v)
 		}
 		return nil
 	})
@@ -217,7 +218,7 @@ func (i *importer) removePartial(ctx context.Context, id string) error {
 }
 
 // importStream receives and verifies a whole stream, and then applies it.
-func (i *importer) importStream(ctx context.Context, data io.Reader) (*argonv1.Volume, error) {
+func (i *importer) importStream(ctx context.Context, data io.Reader) (*catalogv1.Volume, error) {
 	spool, err := i.Images.Spool()
 	if err != nil {
 		return nil, err
@@ -268,7 +269,7 @@ func originLabel(volumeID string, p stream.Point) string {
 }
 
 // isOrigin reports whether s is the snapshot that a stream refers to, or an imported copy of it.
-func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.Point) bool {
+func isOrigin(v *catalogv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.Point) bool {
 	return s.GetLabels()[labelOrigin] == originLabel(volumeID, p) ||
 		v.GetMeta().GetId() == volumeID && s.GetId() == p.ID && s.GetGeneration() == p.Generation
 }
@@ -277,7 +278,7 @@ func isOrigin(v *argonv1.Volume, s *argonv1.Snapshot, volumeID string, p stream.
 // snapshot, and the volume must be unmodified since then.
 func (i *importer) applyIncremental(
 	ctx context.Context, h stream.Header, apply func(context.Context, resource.Connection) error,
-) (*argonv1.Volume, error) {
+) (*catalogv1.Volume, error) {
 	name := i.header.GetName()
 	baseName := resource.SnapshotOf(resource.Object{Kind: catalog.KindVolume, Name: name}, h.Base.Name)
 	ctx = resource.Pin(ctx, baseName.Kind, &argonv1.Meta{Name: baseName.Name})
@@ -326,7 +327,7 @@ func (i *importer) applyIncremental(
 
 // incrementalBase checks that an incremental stream can be applied to the volume, and returns its
 // base snapshot.
-func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
+func incrementalBase(st *catalog.State, v *catalogv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
 	if err := CheckIdle(st, v, "importing"); err != nil {
 		return nil, err
 	}
@@ -352,7 +353,7 @@ func incrementalBase(st *catalog.State, v *argonv1.Volume, h stream.Header) (*ar
 }
 
 // CheckImportComplete returns an error if the volume's import is in progress or was interrupted.
-func CheckImportComplete(v *argonv1.Volume) error {
+func CheckImportComplete(v *catalogv1.Volume) error {
 	if v.GetTemporaryFor() != nil {
 		return resource.Errorf(resource.ReasonBusy,
 			"%s is still being imported; if the import was interrupted, remove the volume",
@@ -361,8 +362,8 @@ func CheckImportComplete(v *argonv1.Volume) error {
 	return nil
 }
 
-func (i *importer) grow(ctx context.Context, v *argonv1.Volume, size uint64) error {
-	id, err := changeVolume(ctx, i.Env, resource.AnyRevision(v.GetMeta().GetName()), func(_ *catalog.State, v *argonv1.Volume) error {
+func (i *importer) grow(ctx context.Context, v *catalogv1.Volume, size uint64) error {
+	id, err := changeVolume(ctx, i.Env, resource.AnyRevision(v.GetMeta().GetName()), func(_ *catalog.State, v *catalogv1.Volume) error {
 		v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), size)
 		return nil
 	})

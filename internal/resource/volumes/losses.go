@@ -3,6 +3,7 @@ package volumes
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -10,7 +11,7 @@ import (
 )
 
 // VolumeLosses lists the snapshots and checkpoints that would be lost if the volume were removed.
-func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
+func VolumeLosses(st *catalog.State, v *catalogv1.Volume) (losses []string) {
 	for _, s := range v.GetSnapshots() {
 		if s.GetRemoving() || s.GetTemporaryFor() != nil || record.ForBackup(s) {
 			continue
@@ -25,20 +26,20 @@ func VolumeLosses(st *catalog.State, v *argonv1.Volume) (losses []string) {
 }
 
 // snapshotLosses lists the checkpoints that could no longer be resumed if snapshot s were removed.
-func snapshotLosses(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) []string {
+func snapshotLosses(st *catalog.State, v *catalogv1.Volume, s *argonv1.Snapshot) []string {
 	id := v.GetMeta().GetId()
-	return checkpointLosses(slices.DeleteFunc(slices.Collect(st.CheckpointsWith(id)), func(c *argonv1.Checkpoint) bool {
+	return checkpointLosses(slices.DeleteFunc(slices.Collect(st.CheckpointsWith(id)), func(c *catalogv1.Checkpoint) bool {
 		return c.GetSnapshots()[id] != s.GetId()
 	}))
 }
 
 // MachineLosses lists the checkpoints that would be lost if the machine or app instance were
 // removed.
-func MachineLosses(st *catalog.State, m *argonv1.Machine) []string {
+func MachineLosses(st *catalog.State, m *catalogv1.Machine) []string {
 	return checkpointLosses(slices.Collect(st.CheckpointsOf(m.GetMeta().GetId())))
 }
 
-func checkpointLosses(checkpoints []*argonv1.Checkpoint) (losses []string) {
+func checkpointLosses(checkpoints []*catalogv1.Checkpoint) (losses []string) {
 	for _, c := range checkpoints {
 		switch {
 		case c.GetState() == argonv1.CheckpointState_CHECKPOINT_STATE_FAILED ||

@@ -6,6 +6,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -18,45 +19,8 @@ import (
 // This file implements resizing, flattening and scrubbing of volumes. Each operation sets desired
 // state in the volume's record, and the primary or the agents carry it out.
 
-// ResizeVolume returns once the volume, and the workload that uses it, have the new size.
-func (s Service) ResizeVolume(ctx context.Context, req *argonv1.ResizeVolumeRequest) (*argonv1.ResizeVolumeResponse, error) {
-	size := req.GetSizeBytes()
-	id, err := changeVolume(ctx, s.Env, req, func(st *catalog.State, v *argonv1.Volume) error {
-		if err := checkGrowth(v, size); err != nil {
-			return err
-		}
-		if size > v.GetSizeBytes() {
-			if err := CheckFileSizeLimit(st, v, size); err != nil {
-				return err
-			}
-			v.DesiredSizeBytes = size
-			return checkAttachable(st, v, "growing")
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.Env.Await(ctx, func(st *catalog.State) bool {
-		v := st.Volumes.Get(id)
-		return v == nil || v.GetRemoving() || v.GetSizeBytes() >= size
-	})
-	if err != nil {
-		return nil, err
-	}
-	v := st.Volumes.Get(id)
-	if v == nil || v.GetRemoving() {
-		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed during the resize",
-			resource.Object{Kind: "volume", Name: req.GetName()})
-	}
-	if err := awaitOnlineResize(ctx, s.Env, v); err != nil {
-		return nil, err
-	}
-	return &argonv1.ResizeVolumeResponse{Volume: apiview.Volume(st, v)}, nil
-}
-
 // checkGrowth returns an error if size is invalid or would shrink the volume.
-func checkGrowth(v *argonv1.Volume, size uint64) error {
+func checkGrowth(v *catalogv1.Volume, size uint64) error {
 	name := v.GetMeta().GetName()
 	if size < v.GetSizeBytes() {
 		return resource.Invalidf("volume %s: cannot shrink from %s to %s without losing data; copy the data to a smaller volume instead",
@@ -72,7 +36,7 @@ func checkGrowth(v *argonv1.Volume, size uint64) error {
 
 // CheckFileSizeLimit returns an error if size exceeds the file size limit of a server that has a
 // replica.
-func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error {
+func CheckFileSizeLimit(st *catalog.State, v *catalogv1.Volume, size uint64) error {
 	for _, id := range record.ReplicaServers(v) {
 		if s := st.Servers.Get(id); !placement.CanHold(s, size) {
 			return resource.Errorf(resource.ReasonUnsuitable,
@@ -87,7 +51,7 @@ func CheckFileSizeLimit(st *catalog.State, v *argonv1.Volume, size uint64) error
 // FlattenVolume starts copying the base's data into a volume. It returns immediately, and the copy
 // continues in the background.
 func (s Service) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRequest) (*argonv1.FlattenVolumeResponse, error) {
-	view, err := s.updateVolume(ctx, req, func(_ *catalog.State, v *argonv1.Volume) error {
+	view, err := s.updateVolume(ctx, req, func(_ *catalog.State, v *catalogv1.Volume) error {
 		if v.GetBase() == nil {
 			return resource.Errorf(resource.ReasonUnsuitable,
 				"%s has no base: it does not depend on an image or another volume, so there is nothing to flatten",
@@ -106,7 +70,7 @@ func (s Service) FlattenVolume(ctx context.Context, req *argonv1.FlattenVolumeRe
 // returns the number of that scrub.
 func (s Service) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeRequest) (*argonv1.ScrubVolumeResponse, error) {
 	var number uint64
-	view, err := s.updateVolume(ctx, req, func(st *catalog.State, v *argonv1.Volume) error {
+	view, err := s.updateVolume(ctx, req, func(st *catalog.State, v *catalogv1.Volume) error {
 		if err := requireCapability(v, driver.Of(v).Scrub, "scrub"); err != nil {
 			return err
 		}
@@ -130,8 +94,8 @@ func (s Service) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 
 // updateVolume changes a volume's record and returns the updated volume as the API presents it.
 func (s Service) updateVolume(
-	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error,
-) (*argonv1.VolumeView, error) {
+	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *catalogv1.Volume) error,
+) (*argonv1.Volume, error) {
 	id, err := changeVolume(ctx, s.Env, req, change)
 	if err != nil {
 		return nil, err
@@ -148,16 +112,7 @@ func (s Service) updateVolume(
 
 // changeVolume changes the record of a volume that is not being removed.
 func changeVolume(
-	ctx context.Context, env *resource.Env, req resource.RecordRequest, change func(*catalog.State, *argonv1.Volume) error,
-) (id string, err error) {
-	return changeVolumes(ctx, env, req, func(st *catalog.State, v *argonv1.Volume, _ Drafts) error { return change(st, v) })
-}
-
-// changeVolumes is like changeVolume, but change may also modify other volumes in the same
-// transaction.
-func changeVolumes(
-	ctx context.Context, env *resource.Env, req resource.RecordRequest,
-	change func(st *catalog.State, v *argonv1.Volume, others Drafts) error,
+	ctx context.Context, env *resource.Env, req resource.RecordRequest, change func(*catalog.State, *catalogv1.Volume) error,
 ) (id string, err error) {
 	name := req.GetName()
 	err = env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
@@ -172,19 +127,12 @@ func changeVolumes(
 			return err
 		}
 		id = old.GetMeta().GetId()
-		all := Drafts{}
-		if err := change(st, all.of(old), all); err != nil {
+		v := proto.CloneOf(old)
+		if err := change(st, v); err != nil || proto.Equal(old, v) {
 			return err
 		}
-		for id, v := range all {
-			if !proto.Equal(st.Volumes.Get(id), v) {
-				env.SetChangedBy(ctx, st, v.GetMeta())
-				txn.PutVolume(v, st.Volumes.Get(id))
-			}
-		}
-		if target := catalog.Named(&st.Stores, all.of(old).GetMove().GetStore()); target != nil && old.GetMove() == nil {
-			txn.Touch(target) // The start of a move conflicts with the removal of its target.
-		}
+		env.SetChangedBy(ctx, st, v.GetMeta())
+		txn.Put(v)
 		return nil
 	})
 	return id, err

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,7 +21,7 @@ import (
 
 func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplicaRequest) (*argonv1.PromoteReplicaResponse, error) {
 	var lost string
-	var promoted *argonv1.Volume
+	var promoted *catalogv1.Volume
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		v, r, err := findPromotable(st, req)
 		if err != nil {
@@ -73,7 +74,7 @@ func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 // findPromotable returns the out-of-sync replica that the request wants to make the volume's
 // authoritative copy. It fails if the request does not accept data loss or if promotion is
 // unnecessary.
-func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*argonv1.Volume, *argonv1.Replica, error) {
+func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*catalogv1.Volume, *argonv1.Replica, error) {
 	name := req.GetVolume()
 	v, ok := resource.ByName(&st.Volumes, name)
 	if !ok {
@@ -115,7 +116,7 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*arg
 }
 
 // describeLoss describes the writes that are lost by promoting r.
-func describeLoss(v *argonv1.Volume, r *argonv1.Replica, facts resource.ReplicaState) string {
+func describeLoss(v *catalogv1.Volume, r *argonv1.Replica, facts resource.ReplicaState) string {
 	since := r.GetSince().AsTime().UTC().Format(time.RFC3339)
 	switch {
 	case record.InSync(r) && r.GetIncarnation() == facts.Incarnation && facts.Sealed <= v.GetEpoch():

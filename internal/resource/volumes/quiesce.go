@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -92,7 +93,7 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 // WithFrozen runs the callback with the machine's file systems frozen. If the machine has no guest
 // agent, the callback runs without a freeze. err is the callback's error. freezeErr, if non-nil,
 // explains why the file systems were not frozen for the whole call.
-func (fr *Freezer) WithFrozen(ctx context.Context, env *resource.Env, m *argonv1.Machine, do func() error) (freezeErr, err error) {
+func (fr *Freezer) WithFrozen(ctx context.Context, env *resource.Env, m *catalogv1.Machine, do func() error) (freezeErr, err error) {
 	if record.PausedByRequest(m) { // The guest agent could not respond.
 		return errors.New("machine is paused"), do()
 	}
@@ -117,7 +118,7 @@ func (fr *Freezer) WithFrozen(ctx context.Context, env *resource.Env, m *argonv1
 }
 
 // FreezeLocal freezes a guest of this server.
-func (fr *Freezer) FreezeLocal(ctx context.Context, env *resource.Env, m *argonv1.Machine) (freeze, error) {
+func (fr *Freezer) FreezeLocal(ctx context.Context, env *resource.Env, m *catalogv1.Machine) (freeze, error) {
 	id := m.GetMeta().GetId()
 	unlock, err := fr.lock(ctx, id)
 	if err != nil {
@@ -143,7 +144,7 @@ func (fr *Freezer) FreezeLocal(ctx context.Context, env *resource.Env, m *argonv
 
 // freezeRemote asks the machine's server to freeze the guest. Notice of a remote thaw may arrive
 // late, so the time limit is also enforced locally, starting before the request is sent.
-func (fr *Freezer) freezeRemote(ctx context.Context, env *resource.Env, m *argonv1.Machine) (freeze, error) {
+func (fr *Freezer) freezeRemote(ctx context.Context, env *resource.Env, m *catalogv1.Machine) (freeze, error) {
 	machines, err := env.Peers.Machines(m.GetAssignment().GetServerId())
 	if err != nil {
 		return freeze{}, err

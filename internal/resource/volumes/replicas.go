@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,7 +23,7 @@ const maxVolumesPerChange = 900
 
 // setReplicas sets a volume's replica count. It refuses a count that the volume's placement
 // constraints cannot satisfy.
-func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
+func setReplicas(st *catalog.State, v *catalogv1.Volume, replicas uint32) error {
 	was := v.GetDesiredReplicas()
 	if err := recordReplicas(v, replicas); err != nil || replicas <= was {
 		return err
@@ -32,7 +33,7 @@ func setReplicas(st *catalog.State, v *argonv1.Volume, replicas uint32) error {
 
 // recordReplicas is like setReplicas, but does not check that the replicas can be placed. The
 // caller must check that.
-func recordReplicas(v *argonv1.Volume, replicas uint32) error {
+func recordReplicas(v *catalogv1.Volume, replicas uint32) error {
 	if _, err := CheckReplicas(v.GetMeta().GetName(), replicas); err != nil || replicas == v.GetDesiredReplicas() {
 		return err
 	}
@@ -44,7 +45,7 @@ func recordReplicas(v *argonv1.Volume, replicas uint32) error {
 }
 
 // replicaWarnings warns of a replica count that exceeds the number of storage servers.
-func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func replicaWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 	servers := 0
 	for s := range st.Servers.Values() {
 		if record.AcceptsData(s) {
@@ -58,44 +59,10 @@ func replicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
 		v.GetMeta().GetName(), v.GetDesiredReplicas(), servers)}
 }
 
-// SetMachineReplicas sets the replica count of the volumes that were created with a machine, and of
-// the memory volumes of its checkpoints.
-func SetMachineReplicas(st *catalog.State, txn *catalog.Txn, m *argonv1.Machine, req *argonv1.SetMachineRequest) error {
-	if req.GetReplicas() == 0 {
-		return nil
-	}
-	id, name := m.GetMeta().GetId(), m.GetMeta().GetName()
-	if len(req.GetAttach())+len(req.GetDetach()) > 0 {
-		return resource.Invalidf("machine %s: change the replica count and the attached disks in separate requests", name)
-	}
-	var own []*argonv1.Volume
-	for _, volumeID := range m.GetSpec().GetVolumeIds() {
-		if v := st.Volumes.Get(volumeID); v.GetOwnerMachineId() == id && driver.Of(v).Replication {
-			own = append(own, v)
-		}
-	}
-	for c := range st.CheckpointsOf(id) {
-		if v := st.Volumes.Get(c.GetMemoryVolumeId()); v != nil && driver.Of(v).Replication {
-			own = append(own, v)
-		}
-	}
-	if len(own) == 0 {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s has no replicated volume that was created with it",
-			resource.Object{Kind: "machine", Name: name}).
-			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
-	}
-	changed := Drafts{}
-	if err := changed.setReplicas(st, own, req.GetReplicas()); err != nil {
-		return err
-	}
-	changed.Put(txn)
-	return nil
-}
-
 // SetAppReplicas updates the replica counts of an app's existing volumes when the app's spec
 // changes. It applies a count only if the count differs between the old and the new spec. An
 // unrelated update therefore does not undo `argon volume set`.
-func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App) error {
+func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *catalogv1.App) error {
 	changed := Drafts{}
 	for _, want := range appplan.DistinctVolumes(next.GetSpec().GetVolumes()) {
 		i := appplan.IndexOfVolume(old.GetSpec().GetVolumes(), want)
@@ -118,7 +85,7 @@ func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *argonv1.App)
 
 // appVolumesOf returns the volumes that have been created for an app's instances from one volume
 // entry in the app's spec.
-func appVolumesOf(st *catalog.State, app *argonv1.App, entry *argonv1.AppVolume) (found []*argonv1.Volume) {
+func appVolumesOf(st *catalog.State, app *catalogv1.App, entry *argonv1.AppVolume) (found []*catalogv1.Volume) {
 	last := cmp.Or(app.GetSpec().GetInstances(), 1)
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		last = max(last, m.GetInstanceOf().GetNumber())
@@ -133,7 +100,7 @@ func appVolumesOf(st *catalog.State, app *argonv1.App, entry *argonv1.AppVolume)
 
 // setReplicas sets the replica count of the given volumes, and stores the modified records in d. It
 // skips volumes that already have that count.
-func (d Drafts) setReplicas(st *catalog.State, volumes []*argonv1.Volume, replicas uint32) error {
+func (d Drafts) setReplicas(st *catalog.State, volumes []*catalogv1.Volume, replicas uint32) error {
 	for _, v := range volumes {
 		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {
 			continue

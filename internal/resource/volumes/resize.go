@@ -6,10 +6,12 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
@@ -18,7 +20,7 @@ const onlineResizeTimeout = 5 * time.Minute
 
 // awaitOnlineResize waits until the workload that uses the grown volume v has its new size, and
 // returns an error if that fails.
-func awaitOnlineResize(ctx context.Context, env *resource.Env, v *argonv1.Volume) error {
+func awaitOnlineResize(ctx context.Context, env *resource.Env, v *catalogv1.Volume) error {
 	bounded, cancel := context.WithTimeout(ctx, onlineResizeTimeout)
 	defer cancel()
 	st, err := env.Await(bounded, func(st *catalog.State) bool {
@@ -45,7 +47,7 @@ func awaitOnlineResize(ctx context.Context, env *resource.Env, v *argonv1.Volume
 
 // sizeInGuest returns the size of v as reported by the running workload that uses it, or nil if
 // there is none. A workload that is not running gets the new size when it starts.
-func sizeInGuest(st *catalog.State, v *argonv1.Volume) *argonv1.DiskSize {
+func sizeInGuest(st *catalog.State, v *catalogv1.Volume) *argonv1.DiskSize {
 	m := MachineUsing(st, v)
 	if !record.Running(m) || !placement.Alive(st, m.GetStatus().GetServerId()) {
 		return nil
@@ -56,4 +58,32 @@ func sizeInGuest(st *catalog.State, v *argonv1.Volume) *argonv1.DiskSize {
 		}
 	}
 	return nil
+}
+
+// planResize asks the primary to grow a volume. The call waits until the volume and its workload have the new size.
+func planResize(w standard.Write, v *catalogv1.Volume, size uint64) error {
+	w.AfterCommit(func(ctx context.Context) error { return awaitResize(ctx, w.Env, v.GetMeta(), size) })
+	if err := checkGrowth(v, size); err != nil || size == v.GetSizeBytes() {
+		return err
+	}
+	if err := CheckFileSizeLimit(w.State, v, size); err != nil {
+		return err
+	}
+	v.DesiredSizeBytes = size
+	return checkAttachable(w.State, v, "growing")
+}
+
+func awaitResize(ctx context.Context, env *resource.Env, meta *argonv1.Meta, size uint64) error {
+	var v *catalogv1.Volume
+	_, err := env.Await(ctx, func(st *catalog.State) bool {
+		v = st.Volumes.Get(meta.GetId())
+		return v == nil || v.GetRemoving() || v.GetSizeBytes() >= size
+	})
+	switch {
+	case err != nil:
+		return err
+	case v == nil || v.GetRemoving():
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s was removed during the resize", subject(meta))
+	}
+	return awaitOnlineResize(ctx, env, v)
 }

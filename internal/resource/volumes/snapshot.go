@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -43,7 +44,7 @@ type Snapshots struct {
 }
 
 // findSnapshot looks up a snapshot by volume name and snapshot name.
-func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *argonv1.Snapshot, error) {
+func findSnapshot(st *catalog.State, volume, name string) (*catalogv1.Volume, *argonv1.Snapshot, error) {
 	v, ok := resource.ByName(&st.Volumes, volume)
 	if !ok {
 		return nil, nil, resource.NotFound("volume", volume)
@@ -56,7 +57,7 @@ func findSnapshot(st *catalog.State, volume, name string) (*argonv1.Volume, *arg
 }
 
 // snapshotOf returns the snapshot of v with the given name, or nil if there is none.
-func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
+func snapshotOf(v *catalogv1.Volume, name string) *argonv1.Snapshot {
 	for _, s := range v.GetSnapshots() {
 		if s.GetName() == name {
 			return s
@@ -66,7 +67,7 @@ func snapshotOf(v *argonv1.Volume, name string) *argonv1.Snapshot {
 }
 
 // checkSnapshotUsable returns an error if s cannot be cloned or rolled back to.
-func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
+func checkSnapshotUsable(v *catalogv1.Volume, s *argonv1.Snapshot) error {
 	name := v.GetMeta().GetName() + "/" + s.GetName()
 	switch {
 	case v.GetRemoving():
@@ -86,7 +87,7 @@ func checkSnapshotUsable(v *argonv1.Volume, s *argonv1.Snapshot) error {
 // targetVolumes returns the named volume, or all volumes of the named machine. If txn is not nil,
 // the machine's record is added to txn, so that the machine's set of disks cannot change before the
 // commit.
-func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*argonv1.Volume, error) {
+func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) ([]*catalogv1.Volume, error) {
 	if (volume == "") == (machine == "") {
 		return nil, resource.Invalidf("specify either a volume or a machine")
 	}
@@ -95,13 +96,13 @@ func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) 
 		if !ok {
 			return nil, resource.NotFound("volume", volume)
 		}
-		return []*argonv1.Volume{v}, CheckNotInternal(st, v, "snapshots")
+		return []*catalogv1.Volume{v}, CheckNotInternal(st, v, "snapshots")
 	}
 	m, ok := resource.ByName(&st.Machines, machine)
 	if !ok {
 		return nil, resource.NotFound("machine", machine)
 	}
-	var volumes []*argonv1.Volume
+	var volumes []*catalogv1.Volume
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		if v := st.Volumes.Get(id); v != nil {
 			volumes = append(volumes, v)
@@ -180,7 +181,7 @@ func requestSnapshots(
 
 // PlanSnapshots requests a snapshot of each volume, with the name, group and owner in the template. It
 // returns the snapshot IDs by volume ID.
-func PlanSnapshots(st *catalog.State, txn *catalog.Txn, volumes []*argonv1.Volume, template *argonv1.Snapshot) (map[string]uint32, error) {
+func PlanSnapshots(st *catalog.State, txn *catalog.Txn, volumes []*catalogv1.Volume, template *argonv1.Snapshot) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	for _, v := range volumes {
 		if err := CheckSnapshotPossible(st, v, template.GetName()); err != nil {
@@ -197,7 +198,7 @@ func PlanSnapshots(st *catalog.State, txn *catalog.Txn, volumes []*argonv1.Volum
 }
 
 // CheckSnapshotPossible returns an error if a primary could not take the snapshot now.
-func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) error {
+func CheckSnapshotPossible(st *catalog.State, v *catalogv1.Volume, name string) error {
 	volume := v.GetMeta().GetName()
 	if err := requireCapability(v, driver.Of(v).Snapshots, "snapshot "+name); err != nil {
 		return err
@@ -224,7 +225,7 @@ func CheckSnapshotPossible(st *catalog.State, v *argonv1.Volume, name string) er
 
 // checkAttachable returns an error if no server could attach the volume now, or if an import, a restore or
 // a move keeps its primary from other work.
-func checkAttachable(st *catalog.State, v *argonv1.Volume, what string) error {
+func checkAttachable(st *catalog.State, v *catalogv1.Volume, what string) error {
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
@@ -276,7 +277,7 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 		if err != nil {
 			return nil, err
 		}
-		volumes = resource.FromSlice(of, func(v *argonv1.Volume) string { return v.GetMeta().GetName() })
+		volumes = resource.FromSlice(of, func(v *catalogv1.Volume) string { return v.GetMeta().GetName() })
 	}
 	list, next, err := resource.Page(req, snapshotsOf(volumes), func(s volumeSnapshot) bool {
 		return strings.HasPrefix(s.GetName(), req.GetNamePrefix()) && resource.HasLabels(s.GetLabels(), req.GetLabels())
@@ -295,12 +296,12 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 // volumeSnapshot pairs a snapshot with its volume.
 type volumeSnapshot struct {
 	*argonv1.Snapshot
-	volume *argonv1.Volume
+	volume *catalogv1.Volume
 }
 
 // snapshotsOf converts a paginated iterator over volumes into a paginated iterator over their
 // snapshots.
-func snapshotsOf(volumes func(string) iter.Seq2[string, *argonv1.Volume]) func(string) iter.Seq2[string, volumeSnapshot] {
+func snapshotsOf(volumes func(string) iter.Seq2[string, *catalogv1.Volume]) func(string) iter.Seq2[string, volumeSnapshot] {
 	return func(from string) iter.Seq2[string, volumeSnapshot] {
 		first, _, _ := strings.Cut(from, "\x00")
 		return func(yield func(string, volumeSnapshot) bool) {
@@ -327,7 +328,7 @@ func (s Snapshots) GetSnapshot(ctx context.Context, req *argonv1.GetSnapshotRequ
 	return &argonv1.GetSnapshotResponse{Snapshot: snapshotView(st, v, found)}, nil
 }
 
-func snapshotView(st *catalog.State, v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.SnapshotView {
+func snapshotView(st *catalog.State, v *catalogv1.Volume, s *argonv1.Snapshot) *argonv1.SnapshotView {
 	view := &argonv1.SnapshotView{
 		Snapshot: s, Volume: v.GetMeta().GetName(),
 		Clones: resource.NamesOf(lineage.Clones(st, v.GetMeta().GetId(), s.GetId())),
@@ -366,7 +367,7 @@ func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapsh
 
 // volumesWithSnapshot is like targetVolumes, but omits a machine's volumes that do not have the
 // snapshot.
-func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*argonv1.Volume, error) {
+func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, name string) ([]*catalogv1.Volume, error) {
 	volumes, err := targetVolumes(st, txn, volume, machine)
 	if err != nil {
 		return nil, err
@@ -375,7 +376,7 @@ func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, n
 		_, _, err := findSnapshot(st, volume, name)
 		return volumes, err
 	}
-	volumes = slices.DeleteFunc(volumes, func(v *argonv1.Volume) bool { return snapshotOf(v, name) == nil })
+	volumes = slices.DeleteFunc(volumes, func(v *catalogv1.Volume) bool { return snapshotOf(v, name) == nil })
 	if len(volumes) == 0 {
 		return nil, resource.Errorf(resource.ReasonNotFound, "%s has no snapshot %q",
 			resource.Object{Kind: "machine", Name: machine}, name).
@@ -384,7 +385,7 @@ func volumesWithSnapshot(st *catalog.State, txn *catalog.Txn, volume, machine, n
 	return volumes, nil
 }
 
-func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name string, detach bool) (waits []string, err error) {
+func planSnapshotRemoval(st *catalog.State, d Drafts, v *catalogv1.Volume, name string, detach bool) (waits []string, err error) {
 	full := v.GetMeta().GetName() + "/" + name
 	s := snapshotOf(v, name)
 	if v.GetRollbackTo() == s.GetId() {
@@ -410,9 +411,9 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *argonv1.Volume, name st
 
 // Drafts holds modified volume records by ID, so that a transaction writes each record once even if
 // several steps change it.
-type Drafts map[string]*argonv1.Volume
+type Drafts map[string]*catalogv1.Volume
 
-func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
+func (d Drafts) of(v *catalogv1.Volume) *catalogv1.Volume {
 	id := v.GetMeta().GetId()
 	if d[id] == nil {
 		d[id] = proto.CloneOf(v)
@@ -422,7 +423,7 @@ func (d Drafts) of(v *argonv1.Volume) *argonv1.Volume {
 
 // Flatten marks the volumes for flattening, so that each copies the data that it still reads from
 // its base.
-func (d Drafts) Flatten(volumes []*argonv1.Volume) {
+func (d Drafts) Flatten(volumes []*catalogv1.Volume) {
 	for _, v := range volumes {
 		d.of(v).Base.Flattening = true
 	}
@@ -445,7 +446,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 			return err
 		}
 		for _, v := range volumes {
-			has := func(v *argonv1.Volume) bool { return snapshotOf(v, req.GetName()) != nil }
+			has := func(v *catalogv1.Volume) bool { return snapshotOf(v, req.GetName()) != nil }
 			if !has(v) && slices.ContainsFunc(volumes, has) {
 				return resource.Errorf(resource.ReasonNotFound,
 					"volume %s has no snapshot %q: detach it from machine %s, or roll back the other volumes one by one",
@@ -476,7 +477,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 	return res, nil
 }
 
-func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume, name string) error {
+func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, name string) error {
 	_, s, err := findSnapshot(st, v.GetMeta().GetName(), name)
 	if err != nil {
 		return err

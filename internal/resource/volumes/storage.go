@@ -2,7 +2,6 @@ package volumes
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,63 +9,19 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
 // This file manages the placement constraints of volumes.
 
-// SetVolume updates a volume's name, labels, deletion protection, replica count and placement
-// constraints. It also starts and cancels moves to another store.
-func (s Service) SetVolume(ctx context.Context, req *argonv1.SetVolumeRequest) (*argonv1.SetVolumeResponse, error) {
-	id, err := changeVolumes(ctx, s.Env, req, func(st *catalog.State, v *argonv1.Volume, others Drafts) error {
-		if err := CheckImportComplete(v); err != nil { // A failed import must be able to remove its volume.
-			return err
-		}
-		if err := rename(st, v, req.GetNewName()); err != nil {
-			return err
-		}
-		if err := resource.SetLabels("volume", v.GetMeta(), req.GetLabels(), req.GetRemoveLabels()); err != nil {
-			return err
-		}
-		resource.SetProtection(v.GetMeta(), req.DeletionProtection)
-		if req.GetAllowDamage() {
-			if err := allowDamage(v); err != nil {
-				return err
-			}
-		}
-		if requestsMove(v, req) {
-			return planMove(st, v, req, s.Env.Now())
-		}
-		replicas := cmp.Or(req.GetReplicas(), v.GetDesiredReplicas())
-		setsOthers := req.GetNewName() != "" || req.DeletionProtection != nil || req.GetReplicas() != 0 || req.GetAllowDamage() ||
-			len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
-		if req.GetStorage() == nil && setsOthers {
-			return setReplicas(st, v, replicas)
-		}
-		if err := recordReplicas(v, replicas); err != nil {
-			return err
-		}
-		return planStorage(st, v, driver.Constraints(req.GetStorage()), others)
-	})
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	v := st.Volumes.Get(id)
-	return &argonv1.SetVolumeResponse{Volume: apiview.Volume(st, v), Warnings: replicaWarnings(st, v)}, nil
-}
-
 // SetStorage sets a volume's placement constraints. It fails if too few servers satisfy them.
-func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
+func SetStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) error {
 	if v.Storage = nil; proto.Size(want) == 0 {
 		return nil
 	}
@@ -97,7 +52,7 @@ func SetStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) err
 // planStorage changes a volume's placement constraints. It fails if the volume's replicas could not
 // be moved to satisfy the new constraints. Derived volumes, such as clones, inherit the change.
 // Their modified records are added to the Drafts argument.
-func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, others Drafts) error {
+func planStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage, others Drafts) error {
 	was := v.GetStorage().GetServerLabels()
 	if err := SetStorage(st, v, want); err != nil {
 		return err
@@ -126,7 +81,7 @@ func planStorage(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage, ot
 
 // descendants returns the volumes that contain v's data: its clones, their clones recursively, and
 // the memory volumes of their checkpoints.
-func descendants(st *catalog.State, v *argonv1.Volume) (found []*argonv1.Volume) {
+func descendants(st *catalog.State, v *catalogv1.Volume) (found []*catalogv1.Volume) {
 	id := v.GetMeta().GetId()
 	for c := range st.CheckpointsWith(id) {
 		if memory := st.Volumes.Get(c.GetMemoryVolumeId()); memory != nil && c.GetMemoryVolumeId() != id && !memory.GetRemoving() {
@@ -161,7 +116,7 @@ func inheritStorage(has *argonv1.Storage, was, now map[string]string) (next *arg
 }
 
 // allowDamage lets a live restore finish although its backup is damaged.
-func allowDamage(v *argonv1.Volume) error {
+func allowDamage(v *catalogv1.Volume) error {
 	if !v.GetRestore().GetDamaged() || v.GetBackupJobId() != "" {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -83,14 +84,8 @@ func CheckAppVolume(st *catalog.State, want *argonv1.AppVolume) error {
 	return SetStorage(st, v, v.GetStorage())
 }
 
-// requestsMove reports whether a request starts, repeats or cancels a move of v.
-func requestsMove(v *argonv1.Volume, req *argonv1.SetVolumeRequest) bool {
-	target := req.GetStorage().GetStore()
-	return target != "" && (target != driver.StoreName(v) || v.GetMove() != nil)
-}
-
 // planMove starts or cancels the move of a volume to the requested store.
-func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeRequest, now time.Time) error {
+func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *argonv1.VolumeSpec, now time.Time) error {
 	target, name := req.GetStorage().GetStore(), v.GetMeta().GetName()
 	if m := v.GetMove(); m != nil {
 		switch {
@@ -111,7 +106,7 @@ func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeReques
 	if err := checkMovable(st, v, req.GetStorage()); err != nil {
 		return err
 	}
-	if err := claimStore(st, nil, name, recordName, req.GetReplicas(), nil); err != nil {
+	if err := claimStore(st, txn, name, recordName, req.GetReplicas(), nil); err != nil {
 		return err
 	}
 	v.Move = &argonv1.VolumeMove{Store: target}
@@ -137,13 +132,13 @@ func planMove(st *catalog.State, v *argonv1.Volume, req *argonv1.SetVolumeReques
 
 // usersOf returns the IDs of the servers that have a volume attached or are about to attach it. Some
 // may be empty.
-func usersOf(st *catalog.State, v *argonv1.Volume) []string {
+func usersOf(st *catalog.State, v *catalogv1.Volume) []string {
 	a := MachineUsing(st, v).GetAssignment()
 	return []string{v.GetAttachment().GetServerId(), a.GetServerId(), a.GetMigration().GetToServerId()}
 }
 
 // checkMovable returns an error if a move would lose something, or has to wait for other work.
-func checkMovable(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) error {
+func checkMovable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) error {
 	const what = "cannot move"
 	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
 	switch {
@@ -167,7 +162,7 @@ func checkMovable(st *catalog.State, v *argonv1.Volume, want *argonv1.Storage) e
 }
 
 // checkNotMoving returns an error if the volume is moving to another store.
-func checkNotMoving(v *argonv1.Volume, what string) error {
+func checkNotMoving(v *catalogv1.Volume, what string) error {
 	if v.GetMove() == nil {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -38,10 +39,10 @@ func stateWithStore() *catalog.State {
 		record.SetCapability(resourcetest.SetDisks(st, id, 50), record.CapRBDClient, id != "c")
 	}
 	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{DefaultStore: "big"}}
-	for name, status := range map[string]*argonv1.StoreStatus{
+	for name, status := range map[string]*catalogv1.StoreStatus{
 		"big": {}, "full": {Full: true}, "away": {Health: argonv1.StoreHealth_STORE_HEALTH_UNAVAILABLE, Detail: "no monitor responds"},
 	} {
-		st.Stores.Put(name, &argonv1.Store{Meta: &argonv1.Meta{Id: name, Name: name}, Status: status})
+		st.Stores.Put(name, &catalogv1.Store{Meta: &argonv1.Meta{Id: name, Name: name}, Status: status})
 	}
 	resourcetest.PutVolume(st, "m", "a/main", "b/main")
 	r := resourcetest.PutVolume(st, "r")
@@ -82,10 +83,10 @@ func TestSelectStore(t *testing.T) {
 }
 
 func TestPlanMove(t *testing.T) {
-	moving := &argonv1.Volume{Move: &argonv1.VolumeMove{Store: "big"}}
+	moving := &catalogv1.Volume{Move: &argonv1.VolumeMove{Store: "big"}}
 	for name, tt := range map[string]struct {
 		volume, target string
-		with           *argonv1.Volume
+		with           *catalogv1.Volume
 		want           string
 	}{
 		"to Ceph":           {"m", "big", nil, `moving to "big"`},
@@ -95,15 +96,15 @@ func TestPlanMove(t *testing.T) {
 		"redirected":        {"m", "full", moving, "is moving to store big"},
 		"to a full store":   {"m", "full", nil, "is full"},
 		"to the local disk": {"r", "local", nil, "does not support moves"},
-		"snapshots":         {"m", "big", &argonv1.Volume{Snapshots: []*argonv1.Snapshot{{}}}, "snapshots cannot move"},
-		"constraints":       {"m", "big", &argonv1.Volume{Storage: &argonv1.Storage{Class: "ssd"}}, "only within the mirror"},
-		"growing":           {"m", "big", &argonv1.Volume{DesiredSizeBytes: 1 << 40}, "being resized"},
-		"no client":         {"m", "big", &argonv1.Volume{Attachment: &argonv1.Attachment{ServerId: "c"}}, "qemu-block-extra"},
+		"snapshots":         {"m", "big", &catalogv1.Volume{Snapshots: []*argonv1.Snapshot{{}}}, "snapshots cannot move"},
+		"constraints":       {"m", "big", &catalogv1.Volume{Storage: &argonv1.Storage{Class: "ssd"}}, "only within the mirror"},
+		"growing":           {"m", "big", &catalogv1.Volume{DesiredSizeBytes: 1 << 40}, "being resized"},
+		"no client":         {"m", "big", &catalogv1.Volume{Attachment: &argonv1.Attachment{ServerId: "c"}}, "qemu-block-extra"},
 	} {
 		st := stateWithStore()
 		v := st.Volumes.Get(tt.volume)
 		proto.Merge(v, tt.with)
-		err := planMove(st, v, &argonv1.SetVolumeRequest{Storage: inStore(tt.target)}, time.Now())
+		err := planMove(st, nil, v, &argonv1.VolumeSpec{Storage: inStore(tt.target)}, time.Now())
 		got := fmt.Sprintf("moving to %q with %d replicas", v.GetMove().GetStore(), v.GetDesiredReplicas())
 		if err != nil {
 			got = err.Error()

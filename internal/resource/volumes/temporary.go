@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -78,7 +79,7 @@ func removeTemporarySnapshots(ctx context.Context, env *resource.Env, ids map[st
 // WithSnapshotKept returns a copy of st in which the named snapshot of v is permanent instead of
 // temporary. Creating a clone rewrites the parent volume's record. If a clone is planned from the
 // returned state, committing the clone therefore also makes the snapshot permanent.
-func WithSnapshotKept(st *catalog.State, v *argonv1.Volume, name string) *catalog.State {
+func WithSnapshotKept(st *catalog.State, v *catalogv1.Volume, name string) *catalog.State {
 	v = proto.CloneOf(v)
 	s := snapshotOf(v, name)
 	if s == nil {

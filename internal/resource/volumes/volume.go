@@ -10,18 +10,18 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
 
-// CreateTimeout bounds how long CreateVolume waits for replicas to be created.
+// CreateTimeout bounds how long a creation waits for replicas to be created.
 const CreateTimeout = 10 * time.Minute
 
 // Service implements the operations on volumes and their replicas.
@@ -31,52 +31,23 @@ type Service struct {
 	Freezer *Freezer
 }
 
-func (s Service) CreateVolume(ctx context.Context, req *argonv1.CreateVolumeRequest) (*argonv1.CreateVolumeResponse, error) {
-	if req.GetTrust() && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return nil, resource.Errorf(resource.ReasonNotAllowed,
-			"volume %s: only a cluster admin may trust a volume, because servers then mount its file system", req.GetName())
-	}
-	meta := &argonv1.Meta{Name: req.GetName()}
-	if err := resource.CheckName("volume", req.GetName()); err != nil {
-		return nil, err
-	}
-	if err := resource.SetLabels("volume", meta, req.GetLabels(), nil); err != nil {
-		return nil, err
-	}
-	var v *argonv1.Volume
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
-		v, err = PlanCreate(s.Env, st, txn, CreateOptions{
-			Name: req.GetName(), Size: req.GetSizeBytes(), Replicas: req.GetReplicas(),
-			Image: req.GetImage(), Parent: req.GetSnapshotVolume(), Snapshot: req.GetSnapshot(), trust: req.GetTrust(),
-			Store: req.GetStore(), server: req.GetOn(), labels: meta.GetLabels(), Storage: req.GetStorage(),
-			protected: req.GetDeletionProtection(),
-		})
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return s.awaitCreated(ctx, v.GetMeta())
-}
-
-// awaitCreated waits up to CreateTimeout for the replicas of a new volume, and returns the volume.
-func (s Service) awaitCreated(ctx context.Context, meta *argonv1.Meta) (*argonv1.CreateVolumeResponse, error) {
+// awaitCreated waits up to CreateTimeout for the replicas of a new volume, and returns a state that has it.
+func awaitCreated(ctx context.Context, env *resource.Env, meta *argonv1.Meta) (*catalog.State, error) {
 	id, name := meta.GetId(), meta.GetName()
 	bounded, cancel := context.WithTimeout(ctx, CreateTimeout)
 	defer cancel()
-	st, err := s.Env.Await(bounded, func(st *catalog.State) bool {
+	st, err := env.Await(bounded, func(st *catalog.State) bool {
 		v := st.Volumes.Get(id)
 		return v == nil || ReplicasSettled(st, v)
 	})
 	if err != nil && (st == nil || ctx.Err() != nil) {
 		return nil, err
 	}
-	v := st.Volumes.Get(id)
-	if v == nil {
+	if !st.Volumes.Has(id) {
 		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being created",
 			resource.Object{Kind: "volume", Name: name})
 	}
-	return &argonv1.CreateVolumeResponse{Volume: apiview.Volume(st, v), Warnings: MissingReplicaWarnings(st, v)}, nil
+	return st, nil
 }
 
 // CreateOptions describes a volume to create.
@@ -87,11 +58,10 @@ type CreateOptions struct {
 	// Image, or Parent and Snapshot, name the source to clone.
 	Image            string
 	Parent, Snapshot string
-	labels           map[string]string
+	meta             *argonv1.Meta // nil for a new ID and no labels
 	// The trust field is set if the operator allows servers to mount the clone for containers. The
 	// Untrusted field is set if an import or a machine is about to write to the volume.
 	trust, Untrusted bool
-	protected        bool
 	// Flatten makes a clone copy its base in the background.
 	Flatten bool
 	// TemporaryFor identifies the daemon process that is importing data into the volume. It is nil
@@ -111,7 +81,19 @@ type CreateOptions struct {
 
 // PlanCreate adds a new volume to txn and places as many of its replicas as there are eligible
 // servers.
-func PlanCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*argonv1.Volume, error) {
+func PlanCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*catalogv1.Volume, error) {
+	if txn.Creates(catalog.KindVolume, want.Name) {
+		return nil, resource.Invalidf("duplicate new volume %s", want.Name)
+	}
+	v, err := newVolume(env, st, txn, want)
+	if err == nil {
+		txn.Create(v)
+	}
+	return v, err
+}
+
+// newVolume is like PlanCreate, but leaves the creation of the record to the caller.
+func newVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, want CreateOptions) (*catalogv1.Volume, error) {
 	if _, known := driver.Lookup(want.Store); !known {
 		return nil, resource.Invalidf("volume %s: unknown store %s", want.Name, want.Store)
 	}
@@ -122,8 +104,8 @@ func PlanCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, want Cre
 	return planCreate(env, st, txn, store, want)
 }
 
-// planCreate is like PlanCreate, but takes the store's driver as an argument.
-func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*argonv1.Volume, error) {
+// planCreate is like newVolume, but takes the store's driver as an argument.
+func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*catalogv1.Volume, error) {
 	if old, ok := resource.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
 			return nil, NameConflict(st, old)
@@ -146,11 +128,8 @@ func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store dr
 	if err != nil {
 		return nil, err
 	}
-	v := &argonv1.Volume{
-		Meta: &argonv1.Meta{
-			Id: catalog.NewID(), Project: st.Project(), Name: want.Name, Labels: want.labels,
-			DeletionProtection: want.protected,
-		},
+	v := &catalogv1.Volume{
+		Meta:            cmp.Or(want.meta, st.NewMeta(want.Name)),
 		SizeBytes:       size,
 		DesiredReplicas: replicas,
 		ImageId:         from.base.GetImageId(),
@@ -184,12 +163,12 @@ func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store dr
 			return nil, err
 		}
 	}
-	return v, placeVolume(env, st, txn, store, v, never)
+	return v, placeVolume(env, st, store, v, never)
 }
 
 // placeVolume asks the store's driver to choose servers for a new volume. A clone's replicas start
 // on servers that have its base snapshot, and may move later.
-func placeVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, v *argonv1.Volume, never []string) error {
+func placeVolume(env *resource.Env, st *catalog.State, store driver.Driver, v *catalogv1.Volume, never []string) error {
 	choose := func() ([]string, error) {
 		want := placement.AdditionalReplicas(st, v, int(v.GetDesiredReplicas()))
 		if want.Never, want.OnlyMain = never, !store.Capabilities().DataDisks; record.OnlyInParent(v) {
@@ -200,7 +179,6 @@ func placeVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, store d
 	if err := store.Place(v, choose, env.Now()); err != nil {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, err)
 	}
-	txn.Create(v)
 	return nil
 }
 
@@ -243,7 +221,7 @@ func checkStore(st *catalog.State, store driver.Driver, want *CreateOptions) (ne
 
 // requireCapability returns an error if the volume's store lacks a capability, as indicated by the
 // supported flag. The last argument names the attempted operation for the error message.
-func requireCapability(v *argonv1.Volume, supported bool, what string) error {
+func requireCapability(v *catalogv1.Volume, supported bool, what string) error {
 	if !supported {
 		store := driver.For(v).Description()
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a %s volume, which %s",
@@ -254,7 +232,7 @@ func requireCapability(v *argonv1.Volume, supported bool, what string) error {
 
 // NameConflict returns the error to report when a machine's new disk would have the same name as
 // the existing volume v.
-func NameConflict(st *catalog.State, v *argonv1.Volume) error {
+func NameConflict(st *catalog.State, v *catalogv1.Volume) error {
 	name := v.GetMeta().GetName()
 	detail := &argonv1.ErrorDetail{Reason: resource.ReasonExists, Kind: "volume", Name: name}
 	if m := MachineUsing(st, v); m != nil {
@@ -338,16 +316,18 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 
 // ReplicasSettled reports whether a new volume has no more replicas to wait for. Replicas on
 // servers that are down are not waited for.
-func ReplicasSettled(st *catalog.State, v *argonv1.Volume) bool { return driver.For(v).Created(st, v) }
+func ReplicasSettled(st *catalog.State, v *catalogv1.Volume) bool {
+	return driver.For(v).Created(st, v)
+}
 
 // MissingReplicaWarnings returns warnings about the replicas of a new volume that have not been
 // created.
-func MissingReplicaWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func MissingReplicaWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 	return append(driver.For(v).CreationWarnings(st, v), overcommitWarnings(st, v)...)
 }
 
 // overcommitWarnings warns if a thin-provisioned volume would not fit when fully written.
-func overcommitWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func overcommitWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 	for _, r := range v.GetReplicas() {
 		if st.Servers.Get(r.GetServerId()) == nil {
 			continue
@@ -360,93 +340,27 @@ func overcommitWarnings(st *catalog.State, v *argonv1.Volume) []string {
 	return nil
 }
 
-func (s Service) ListVolumes(ctx context.Context, req *argonv1.ListVolumesRequest) (*argonv1.ListVolumesResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	server, err := resource.ServerID(st, req.GetServer())
-	if err != nil {
-		return nil, err
-	}
-	machine, err := resource.MachineID(st, req.GetMachine())
-	if err != nil {
-		return nil, err
-	}
-	visible := resource.CallerScope(ctx, st)
-	list, next, err := resource.Page(req, resource.ByNames(&st.Volumes, req.GetNamePrefix()), func(v *argonv1.Volume) bool {
-		health, _ := apiview.VolumeHealth(st, v)
-		return visible.HasVolume(v) && (v.GetCheckpointId() == "" || req.GetAll()) && (server == "" || resource.IsVolumeOn(v, server)) &&
-			(machine == "" || MachineUsing(st, v).GetMeta().GetId() == machine) && resource.MatchesAny(health, req.GetHealths())
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &argonv1.ListVolumesResponse{Volumes: resource.MapViews(st, list, apiview.Volume), NextPageToken: next}, nil
-}
-
-func (s Service) GetVolume(ctx context.Context, req *argonv1.GetVolumeRequest) (*argonv1.GetVolumeResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	v, ok := resource.ByName(&st.Volumes, req.GetName())
-	if !ok {
-		return nil, resource.NotFound("volume", req.GetName())
-	}
-	return &argonv1.GetVolumeResponse{Volume: apiview.Volume(st, v)}, nil
-}
-
-func (s Service) RemoveVolume(ctx context.Context, req *argonv1.RemoveVolumeRequest) (*argonv1.RemoveVolumeResponse, error) {
-	name, id := req.GetName(), ""
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		v, ok := resource.ByName(&st.Volumes, name)
-		if !ok {
-			return resource.NotFound("volume", name)
-		}
-		if id = v.GetMeta().GetId(); v.GetRemoving() {
-			return nil // removal is already in progress; just wait for it
-		}
-		if err := resource.CheckRevision("volume", v.GetMeta(), req); err != nil {
-			return err
-		}
-		if err := CheckUnused(st, v, "cannot remove"); err != nil {
-			return err
-		}
-		if err := PlanRemove(s.Env, st, txn, v); err != nil {
-			return err
-		}
-		losses := append(VolumeLosses(st, v), instanceLosses(st, name)...)
-		return resource.CheckLosses(resource.Object{Kind: "volume", Name: name}, req, losses)
-	})
-	if err != nil {
-		return nil, err
-	}
-	st, err := s.Env.Await(ctx, func(st *catalog.State) bool { return IsRemoved(st, id) })
-	if err != nil {
-		return nil, err
-	}
-	if problem := driver.ImageProblem(st.Volumes.Get(id)); problem != "" {
-		return nil, resource.Errorf(resource.ReasonInterrupted, "the removal of %s continues in the background: %s",
-			resource.Object{Kind: "volume", Name: name}, problem)
-	}
-	return &argonv1.RemoveVolumeResponse{}, nil
-}
-
 // PlanRemove marks a volume for removal. It fails if the volume is protected or has clones.
-func PlanRemove(env *resource.Env, st *catalog.State, txn *catalog.Txn, v *argonv1.Volume) error {
+func PlanRemove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume) error {
 	if err := resource.CheckUnprotected("volume", v.GetMeta()); err != nil {
 		return err
 	}
+	if err := checkNoClones(st, v); err != nil {
+		return err
+	}
+	v = proto.CloneOf(v)
+	v.Removing = true
+	txn.Put(v)
+	return nil
+}
+
+func checkNoClones(st *catalog.State, v *catalogv1.Volume) error {
 	if clones := lineage.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s based on snapshots of %s and must be removed or flattened first",
 			lineage.DescribeClones(clones), resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}).
 			Suggest(resource.Remedy(resource.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
 	}
-	v = proto.CloneOf(v)
-	v.Removing = true
-	txn.Put(v)
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -26,9 +27,9 @@ func (s Service) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeReques
 // planTrust marks v as trusted, which means that the operator allows servers to mount v for
 // containers. It fails while a machine or a client can write to v, because the operator cannot
 // vouch for data that has not been written yet.
-func planTrust(st *catalog.State, v *argonv1.Volume) error {
+func planTrust(st *catalog.State, v *catalogv1.Volume) error {
 	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
-	for _, m := range []*argonv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
+	for _, m := range []*catalogv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
 		if m != nil && !record.IsContainer(m) {
 			return resource.Errorf(resource.ReasonInUse,
 				"cannot trust %s: machine %s can write to it; detach the volume first", is, m.GetMeta().GetName())
@@ -65,7 +66,7 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 // called before an import or a client writes to the volume. The caller must already have attached
 // the volume with Connect. That attachment makes TrustVolume fail until the writing is done.
 func distrust(ctx context.Context, env *resource.Env, id string) error {
-	_, err := env.Store.Volumes.Update(ctx, id, func(v *argonv1.Volume) error {
+	_, err := env.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
 		v.Trust = untrusted
 		return nil
 	})
@@ -77,7 +78,7 @@ func distrust(ctx context.Context, env *resource.Env, id string) error {
 
 // CheckTrustedVolumes rejects an app whose instances would mount an untrusted volume. The agent
 // checks again at each start.
-func CheckTrustedVolumes(st *catalog.State, app *argonv1.App) error {
+func CheckTrustedVolumes(st *catalog.State, app *catalogv1.App) error {
 	for _, place := range appplan.Slots(st, app) {
 		for _, mount := range app.GetSpec().GetVolumes() {
 			v, ok := resource.ByName(&st.Volumes, appplan.VolumeName(mount, place.Number))

@@ -18,7 +18,7 @@ import (
 )
 
 func putMachine(st *catalog.State, project, id string, volumes ...string) {
-	st.Machines.Put(id, &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id, Project: project}, Spec: &argonv1.MachineSpec{VolumeIds: volumes}})
+	st.Machines.Put(id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id, Project: project}, Spec: &argonv1.MachineSpec{VolumeIds: volumes}})
 }
 
 func changed(kind, id string) catalog.Changes {
@@ -56,10 +56,10 @@ func TestTenantSeesOnlyItsProject(t *testing.T) {
 	putMachine(st, "red", "mine")
 	putMachine(st, "blue", "x")
 	other := &argonv1.Meta{Id: "x", Name: "x", Project: "blue"}
-	st.Apps.Put("x", &argonv1.App{Meta: other})
-	st.Volumes.Put("x", &argonv1.Volume{Meta: other})
-	st.Images.Put("x", &argonv1.Image{Meta: other})
-	st.Checkpoints.Put("x", &argonv1.Checkpoint{Meta: other})
+	st.Apps.Put("x", &catalogv1.App{Meta: other})
+	st.Volumes.Put("x", &catalogv1.Volume{Meta: other})
+	st.Images.Put("x", &catalogv1.Image{Meta: other})
+	st.Checkpoints.Put("x", &catalogv1.Checkpoint{Meta: other})
 	st.Networks.Put("x", &catalogv1.Network{Meta: other})
 	st.FloatingIPs.Put("x", &catalogv1.FloatingIP{Meta: other})
 	st.Firewall.Put("x", &catalogv1.FirewallRule{Meta: other})
@@ -87,7 +87,7 @@ func TestDependentsPrecedeTotals(t *testing.T) {
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{All: true}), "db default web")
 
 	st = st.Clone()
-	st.Volumes.Put("v", &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "disk"}, SizeBytes: 1 << 30, DesiredReplicas: 1})
+	st.Volumes.Put("v", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "disk"}, SizeBytes: 1 << 30, DesiredReplicas: 1})
 	wantIDs(t, d.diff(newViewer(st, rights), changed(catalog.KindVolume, "v")), "v web")
 	clock.Time = clock.Add(time.Minute)
 	wantIDs(t, d.diff(newViewer(st, rights), catalog.Changes{}), "default")

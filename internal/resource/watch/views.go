@@ -135,28 +135,28 @@ func projectSource(v *viewer) source {
 	}
 }
 
-func machineObject(v *viewer, r *argonv1.Machine) *object {
+func machineObject(v *viewer, r *catalogv1.Machine) *object {
 	if !v.reads(r) || record.IsContainer(r) {
 		return nil
 	}
 	return &object{View: &argonv1.WatchedObject_Machine{Machine: apiview.Machine(v.stateFor(r), r)}}
 }
 
-func volumeObject(v *viewer, r *argonv1.Volume) *object {
+func volumeObject(v *viewer, r *catalogv1.Volume) *object {
 	if !v.reads(r) || r.GetCheckpointId() != "" {
 		return nil
 	}
 	return &object{View: &argonv1.WatchedObject_Volume{Volume: apiview.Volume(v.stateFor(r), r)}}
 }
 
-func imageObject(v *viewer, r *argonv1.Image) *object {
+func imageObject(v *viewer, r *catalogv1.Image) *object {
 	if !v.reads(r) {
 		return nil
 	}
-	return &object{View: &argonv1.WatchedObject_Image{Image: images.RedactSource(r)}}
+	return &object{View: &argonv1.WatchedObject_Image{Image: images.View(v.stateFor(r), r)}}
 }
 
-func checkpointObject(v *viewer, r *argonv1.Checkpoint) *object {
+func checkpointObject(v *viewer, r *catalogv1.Checkpoint) *object {
 	if !v.reads(r) {
 		return nil
 	}
@@ -187,17 +187,17 @@ func secretObject(v *viewer, r *catalogv1.Secret) *object {
 	return &object{View: &argonv1.WatchedObject_Secret{Secret: shown}}
 }
 
-func appObject(v *viewer, r *argonv1.App) *object {
+func appObject(v *viewer, r *catalogv1.App) *object {
 	if !v.reads(r) {
 		return nil
 	}
 	if record.IsShare(r) {
 		return &object{View: &argonv1.WatchedObject_Share{Share: shares.View(v.stateFor(r), r)}}
 	}
-	view := apps.AppView(v.stateFor(r), r)
+	view := apps.View(v.stateFor(r), r)
 	// One huge app must not break the stream. The instance counts remain exact.
-	for len(view.Instances) > 0 && proto.Size(view) > maxObjectBytes {
-		view.Instances = view.Instances[:len(view.Instances)/2]
+	for len(view.Status.Instances) > 0 && proto.Size(view) > maxObjectBytes {
+		view.Status.Instances = view.Status.Instances[:len(view.Status.Instances)/2]
 	}
 	return &object{View: &argonv1.WatchedObject_App{App: view}}
 }
@@ -231,9 +231,8 @@ func serverObject(v *viewer, r *argonv1.Server) *object {
 	return &object{View: &argonv1.WatchedObject_Server{Server: view}}
 }
 
-func storeObject(v *viewer, r *argonv1.Store) *object {
-	view := stores.View(v.st, r)
-	v.scope().RedactStores(view)
+func storeObject(v *viewer, r *catalogv1.Store) *object {
+	view := stores.Kind().Resource(v.st, v.rights, r).(*argonv1.Store)
 	return &object{View: &argonv1.WatchedObject_Store{Store: view}}
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
@@ -55,7 +56,7 @@ func nbdURI(d hypervisor.Disk) string {
 // epoch, and a new epoch would fence the primary. Inspect therefore uses an epoch that the replica
 // has already seen. The only side effect is that a primary at that epoch must start a new session
 // with the replica.
-func (v Volumes) Inspect(ctx context.Context, vol *argonv1.Volume, r *argonv1.Replica) (resource.ReplicaState, error) {
+func (v Volumes) Inspect(ctx context.Context, vol *catalogv1.Volume, r *argonv1.Replica) (resource.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	epoch := vol.GetEpoch()
@@ -87,7 +88,7 @@ func (v Volumes) OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (re
 
 // OpenExternalSnapshot implements resource.Volumes.
 func (v Volumes) OpenExternalSnapshot(
-	ctx context.Context, vol *argonv1.Volume, snapshot, base *argonv1.Snapshot,
+	ctx context.Context, vol *catalogv1.Volume, snapshot, base *argonv1.Snapshot,
 ) (resource.ExternalSnapshotView, error) {
 	view, err := v.RBD.OpenSnapshot(ctx, vol, snapshot, base)
 	if err != nil {

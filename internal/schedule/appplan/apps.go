@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -48,7 +49,7 @@ func Count(s *argonv1.AppSpec) uint32 {
 // If the app runs on every server, existing instances keep their numbers, and a server without an
 // instance gets a free number that has volumes, or else the lowest free number. A number is skipped if that
 // instance's local volumes are on another server. The other server can then reuse those volumes when it comes back.
-func Slots(st *catalog.State, app *argonv1.App) []Slot {
+func Slots(st *catalog.State, app *catalogv1.App) []Slot {
 	if !app.GetSpec().GetEverywhere() {
 		list := make([]Slot, Count(app.GetSpec()))
 		for i := range list {
@@ -82,7 +83,7 @@ func Slots(st *catalog.State, app *argonv1.App) []Slot {
 
 // Numbers returns the numbers that the given count of an app's instances have or will get. They have gaps if the app
 // runs on every server.
-func Numbers(st *catalog.State, app *argonv1.App, count int) (numbers []uint32) {
+func Numbers(st *catalog.State, app *catalogv1.App, count int) (numbers []uint32) {
 	free := newFreeNumbers(st, app)
 	for _, slot := range Slots(st, app) {
 		numbers, free.taken[slot.Number] = append(numbers, slot.Number), true
@@ -101,7 +102,7 @@ type freeNumbers struct {
 	lowest      uint32          // All lower numbers are taken.
 }
 
-func newFreeNumbers(st *catalog.State, app *argonv1.App) *freeNumbers {
+func newFreeNumbers(st *catalog.State, app *catalogv1.App) *freeNumbers {
 	return &freeNumbers{taken: map[uint32]bool{0: true}, withVolumes: sync.OnceValue(func() (numbers []uint32) {
 		for _, mount := range app.GetSpec().GetVolumes() {
 			if !PerInstance(mount) {
@@ -140,7 +141,7 @@ func (f *freeNumbers) take(suitable func(uint32) bool) uint32 {
 }
 
 // IsSurplus reports whether m is an instance that its app no longer needs, or needs only during an update.
-func IsSurplus(st *catalog.State, m *argonv1.Machine) bool {
+func IsSurplus(st *catalog.State, m *catalogv1.Machine) bool {
 	app := st.Apps.Get(m.GetInstanceOf().GetAppId())
 	fills := func(s Slot) bool { return s.Number == m.GetInstanceOf().GetNumber() }
 	return app != nil && (app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED || !slices.ContainsFunc(Slots(st, app), fills))
@@ -148,7 +149,7 @@ func IsSurplus(st *catalog.State, m *argonv1.Machine) bool {
 
 // hasVolumeElsewhere reports whether the instance with this number needs a volume that is local to
 // another server. Only per-instance volumes count: any other volume would rule out every number.
-func hasVolumeElsewhere(st *catalog.State, app *argonv1.App, number uint32, serverID string) bool {
+func hasVolumeElsewhere(st *catalog.State, app *catalogv1.App, number uint32, serverID string) bool {
 	return slices.ContainsFunc(app.GetSpec().GetVolumes(), func(v *argonv1.AppVolume) bool {
 		home := driver.Home(catalog.NamedIn(&st.Volumes, app.GetMeta().GetProject(), VolumeName(v, number)))
 		return PerInstance(v) && home != "" && home != serverID
@@ -156,7 +157,7 @@ func hasVolumeElsewhere(st *catalog.State, app *argonv1.App, number uint32, serv
 }
 
 // MatchesServer reports whether a server has the architecture, zone and labels that the app requires.
-func MatchesServer(st *catalog.State, app *argonv1.App, s *argonv1.Server) bool {
+func MatchesServer(st *catalog.State, app *catalogv1.App, s *argonv1.Server) bool {
 	if at := record.ServerMount(app.GetSpec().GetTemplate()); at != nil {
 		return at.GetServerId() == s.GetMeta().GetId()
 	}
@@ -177,7 +178,7 @@ func MatchesServer(st *catalog.State, app *argonv1.App, s *argonv1.Server) bool 
 
 // Name returns an instance's name, which is also its machine name and its host name on the network.
 // The app's own name refers to all its instances together.
-func Name(app *argonv1.App, number uint32) string {
+func Name(app *catalogv1.App, number uint32) string {
 	if app.GetSpec().GetSingleton() {
 		return app.GetMeta().GetName()
 	}
@@ -204,8 +205,8 @@ const SecretsDir = "/run/secrets"
 const NewVolumeBytes = 10 << 30
 
 // NewVolume returns the record of a new volume for an instance, without an ID or replicas.
-func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *argonv1.Volume {
-	v := &argonv1.Volume{
+func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *catalogv1.Volume {
+	v := &catalogv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
 		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), DesiredReplicas: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
 		Storage: driver.Constraints(want.GetStorage()),
@@ -234,7 +235,7 @@ func expandInstance(text string, number uint32) string {
 // ApplySpec updates an instance's record to the app's current revision. The instance keeps its
 // addresses in the networks that it remains in. Its volumes must already exist. The error is a
 // single line that names the unavailable resource.
-func ApplySpec(st *catalog.State, app *argonv1.App, m *argonv1.Machine) error {
+func ApplySpec(st *catalog.State, app *catalogv1.App, m *catalogv1.Machine) error {
 	had, number := m.GetSpec().GetNetworks(), m.GetInstanceOf().GetNumber()
 	mounted := m.GetSpec().GetVolumeIds()
 	m.Spec = proto.CloneOf(app.GetSpec().GetTemplate())
@@ -296,13 +297,13 @@ func ApplySpec(st *catalog.State, app *argonv1.App, m *argonv1.Machine) error {
 // checkClaims returns an error if another workload has an address or a published port that an app's
 // template names. Such a conflict can arise after the API has accepted the template, while the app has
 // no instance or before an automatic rollback.
-func checkClaims(st *catalog.State, app *argonv1.App, m *argonv1.Machine) error {
+func checkClaims(st *catalog.State, app *catalogv1.App, m *catalogv1.Machine) error {
 	for _, nic := range app.GetSpec().GetTemplate().GetNetworks() {
 		users := slices.Collect(st.MachinesWithMAC(nic.GetMac()))
 		for _, address := range nic.GetAddresses() {
 			users = slices.AppendSeq(users, st.MachinesWithAddress(nic.GetNetworkId(), address))
 		}
-		if slices.ContainsFunc(users, func(user *argonv1.Machine) bool { return user.GetMeta().GetId() != m.GetMeta().GetId() }) {
+		if slices.ContainsFunc(users, func(user *catalogv1.Machine) bool { return user.GetMeta().GetId() != m.GetMeta().GetId() }) {
 			return errors.New("another workload has the requested IP or MAC address")
 		}
 	}
@@ -330,7 +331,7 @@ func MountOf(v *argonv1.AppVolume) *argonv1.Mount {
 
 // assignAddresses allocates the missing IP addresses of an instance's interface, so that the
 // interface has one address in each subnet of its network.
-func assignAddresses(st *catalog.State, m *argonv1.Machine, i *argonv1.NetworkInterface) error {
+func assignAddresses(st *catalog.State, m *catalogv1.Machine, i *argonv1.NetworkInterface) error {
 	n := st.Networks.Get(i.GetNetworkId())
 	if n == nil {
 		return fmt.Errorf("network %s does not exist", i.GetNetworkId())
@@ -379,7 +380,7 @@ const MinHealthyTime = 3 * time.Second
 
 // MaxUnavailable returns how many of an app's instances may be down at the same time, given their
 // total number.
-func MaxUnavailable(app *argonv1.App, instances int) int {
+func MaxUnavailable(app *catalogv1.App, instances int) int {
 	if least := int(app.GetSpec().GetMinAvailable()); least > 0 {
 		return max(1, instances-least)
 	}

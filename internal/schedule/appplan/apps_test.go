@@ -29,9 +29,9 @@ func parse[T any, P interface {
 	return m
 }
 
-func app(t *testing.T, spec string) *argonv1.App {
+func app(t *testing.T, spec string) *catalogv1.App {
 	t.Helper()
-	return parse[argonv1.App](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
+	return parse[catalogv1.App](t, `meta {id: "g" name: "web"} revision: 4 spec {`+spec+`}`)
 }
 
 // testState returns a catalog with two servers, a network and two volumes. Server "a" is in zone
@@ -42,9 +42,9 @@ func testState(t *testing.T) *catalog.State {
 	st.Servers.Put("a", parse[argonv1.Server](t, `meta {id: "a" name: "a"} zone: "east" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
 	st.Servers.Put("b", parse[argonv1.Server](t, `meta {id: "b" name: "b" labels {key: "disk" value: "fast"}} zone: "west" roles: [ROLE_COMPUTE, ROLE_STORE, ROLE_VOTE] capabilities: CAPABILITY_CONTAINERS`))
 	st.Networks.Put("n", parse[catalogv1.Network](t, `meta {id: "n" name: "default"} spec {overlay {subnets: "10.7.0.0/24"}}`))
-	st.Volumes.Put("v1", parse[argonv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
-	st.Volumes.Put("v2", parse[argonv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
-	st.Machines.Put("m", parse[argonv1.Machine](t, `meta {id: "m" name: "other"} spec {volume_ids: "v2"}`))
+	st.Volumes.Put("v1", parse[catalogv1.Volume](t, `meta {id: "v1" name: "data-1"} store: VOLUME_STORE_LOCAL replicas {server_id: "b"}`))
+	st.Volumes.Put("v2", parse[catalogv1.Volume](t, `meta {id: "v2" name: "data-2"}`))
+	st.Machines.Put("m", parse[catalogv1.Machine](t, `meta {id: "m" name: "other"} spec {volume_ids: "v2"}`))
 	return st.Relink()
 }
 
@@ -90,8 +90,8 @@ func TestApplySpec(t *testing.T) {
 	g := app(t, `template {networks {network_id: "n"} container {arguments: "id={instance}" environment: "N={instance}"}}
 		volumes {name: "data-{instance}" path: "/data" read_only: true}`)
 	before := proto.CloneOf(g)
-	newInstance := func(number int) *argonv1.Machine {
-		return parse[argonv1.Machine](t, fmt.Sprintf(`meta {id: "c"} kind: WORKLOAD_KIND_CONTAINER instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
+	newInstance := func(number int) *catalogv1.Machine {
+		return parse[catalogv1.Machine](t, fmt.Sprintf(`meta {id: "c"} kind: WORKLOAD_KIND_CONTAINER instance_of {number: %d} spec {networks {network_id: "n" addresses: "10.7.0.77"}}`, number))
 	}
 	m := newInstance(1)
 	if err := ApplySpec(st, g, m); err != nil {
@@ -199,7 +199,7 @@ func TestTaskState(t *testing.T) {
 		`instance_of {run: 2 attempts: 1 result {code: 1}}`:         TaskPending,
 		`instance_of {run: 2 attempts: 2 result {code: 1}}`:         TaskFailed,
 	} {
-		if got := TaskState(g, parse[argonv1.Machine](t, task)); got != want {
+		if got := TaskState(g, parse[catalogv1.Machine](t, task)); got != want {
 			t.Errorf("TaskState(%s) = %d, want %d", task, got, want)
 		}
 	}
@@ -228,15 +228,15 @@ func TestSchedule(t *testing.T) {
 }
 
 func TestIsSurplus(t *testing.T) {
-	second := parse[argonv1.Machine](t, `instance_of {app_id: "g" number: 2}`)
+	second := parse[catalogv1.Machine](t, `instance_of {app_id: "g" number: 2}`)
 	for fields, want := range map[string]bool{
 		`spec {instances: 2}`:                                false,
 		`spec {instances: 1}`:                                true,
 		`spec {instances: 2} desired: DESIRED_STATE_REMOVED`: true,
 	} {
 		st := testState(t)
-		st.Apps.Put("g", parse[argonv1.App](t, `meta {id: "g"} `+fields))
-		if got := IsSurplus(st, second); got != want || IsSurplus(st, &argonv1.Machine{}) {
+		st.Apps.Put("g", parse[catalogv1.App](t, `meta {id: "g"} `+fields))
+		if got := IsSurplus(st, second); got != want || IsSurplus(st, &catalogv1.Machine{}) {
 			t.Errorf("%s: got %t for the second instance, want %t, and false for a machine", fields, got, want)
 		}
 	}

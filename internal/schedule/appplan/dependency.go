@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -11,7 +12,7 @@ import (
 
 // WaitingFor describes the first of an app's dependencies that is not ready, such as "app db to
 // become healthy". It returns "" if the app may start.
-func WaitingFor(st *catalog.State, app *argonv1.App) string {
+func WaitingFor(st *catalog.State, app *catalogv1.App) string {
 	for _, d := range app.GetSpec().GetDependsOn() {
 		other := catalog.NamedIn(&st.Apps, app.GetMeta().GetProject(), d.GetApp())
 		if other != nil && satisfies(st, other, d.GetCondition()) && !(d.GetCondition() == completed && RunIsOutdated(st, other)) {
@@ -38,26 +39,26 @@ func describeDependency(d *argonv1.AppDependency) string {
 }
 
 // satisfies reports whether an app meets a dependent's condition.
-func satisfies(st *catalog.State, app *argonv1.App, condition argonv1.DependencyCondition) bool {
+func satisfies(st *catalog.State, app *catalogv1.App, condition argonv1.DependencyCondition) bool {
 	instances := slices.Collect(st.InstancesOf(app.GetMeta().GetId()))
 	running := app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING
 	switch condition {
 	case argonv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY:
 		return running && slices.ContainsFunc(instances, Serving)
 	case argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED:
-		return app.GetRunEnded() != nil && !slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+		return app.GetRunEnded() != nil && !slices.ContainsFunc(instances, func(m *catalogv1.Machine) bool {
 			holdsVolumes := record.Active(m) && len(m.GetSpec().GetVolumeIds()) > 0
 			return TaskState(app, m) != TaskDone || holdsVolumes
 		})
 	}
-	return slices.ContainsFunc(instances, func(m *argonv1.Machine) bool {
+	return slices.ContainsFunc(instances, func(m *catalogv1.Machine) bool {
 		return running && record.Running(m) || m.GetInstanceOf().GetResult() != nil
 	})
 }
 
 // unavailable returns why an app, which may be nil, is not about to meet a condition. It returns ""
 // if the app is still starting or working.
-func unavailable(st *catalog.State, app *argonv1.App, condition argonv1.DependencyCondition) string {
+func unavailable(st *catalog.State, app *catalogv1.App, condition argonv1.DependencyCondition) string {
 	completes := condition == argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED
 	switch {
 	case app == nil:
@@ -84,10 +85,10 @@ func unavailable(st *catalog.State, app *argonv1.App, condition argonv1.Dependen
 
 // DependencyCycle returns the names along a chain of dependencies that leads from app back to app, or
 // nil if there is none. The state need not contain app.
-func DependencyCycle(st *catalog.State, app *argonv1.App) []string {
+func DependencyCycle(st *catalog.State, app *catalogv1.App) []string {
 	name, visited := app.GetMeta().GetName(), map[string]bool{}
-	var search func(from *argonv1.App) []string
-	search = func(from *argonv1.App) []string {
+	var search func(from *catalogv1.App) []string
+	search = func(from *catalogv1.App) []string {
 		for _, d := range from.GetSpec().GetDependsOn() {
 			if d.GetApp() == name {
 				return []string{from.GetMeta().GetName(), name}
@@ -106,7 +107,11 @@ func DependencyCycle(st *catalog.State, app *argonv1.App) []string {
 }
 
 // Blocker returns the app's problem or the dependency that the app is waiting for, if any.
-func Blocker(app *argonv1.App) string {
+func Blocker(app interface {
+	GetWaitingFor() string
+	GetProblem() string
+},
+) string {
 	if what := app.GetWaitingFor(); what != "" {
 		return "waiting for " + what
 	}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -16,7 +17,7 @@ func TestHealthCheckInheritsFromImage(t *testing.T) {
 	command, second := []string{"probe"}, durationpb.New(time.Second)
 	image := &check{Command: command, Interval: durationpb.New(1500 * time.Millisecond), Retries: 5}
 	st := catalog.NewState()
-	st.Images.Put("i", &argonv1.Image{Meta: &argonv1.Meta{Id: "i"}, Config: &argonv1.ImageConfig{Health: image}})
+	st.Images.Put("i", &catalogv1.Image{Meta: &argonv1.Meta{Id: "i"}, Config: &argonv1.ImageConfig{Health: image}})
 	for name, tt := range map[string]struct {
 		own, want *check
 		task      bool

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -22,7 +22,7 @@ const (
 )
 
 // TaskState returns the state of a task. m is its instance, or nil if there is none yet.
-func TaskState(app *argonv1.App, m *argonv1.Machine) TaskPhase {
+func TaskState(app *catalogv1.App, m *catalogv1.Machine) TaskPhase {
 	c := m.GetInstanceOf()
 	switch {
 	case m == nil || c.GetRun() != app.GetRun():
@@ -41,7 +41,7 @@ func TaskState(app *argonv1.App, m *argonv1.Machine) TaskPhase {
 
 // Due returns when a cron job should next start: the first scheduled time after its last start, or
 // after its creation if it has never run.
-func Due(app *argonv1.App) (time.Time, error) {
+func Due(app *catalogv1.App) (time.Time, error) {
 	s, err := ParseSchedule(app.GetSpec().GetJob().GetSchedule(), app.GetSpec().GetJob().GetTimeZone())
 	if err != nil {
 		return time.Time{}, err

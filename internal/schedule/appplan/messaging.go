@@ -3,6 +3,7 @@ package appplan
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -37,7 +38,7 @@ func GroupMembers(st *catalog.State, owner string) (names []string) {
 
 // rollbackSpec returns the spec that is restored if the update in progress fails, or nil if there
 // is none.
-func rollbackSpec(app *argonv1.App) *argonv1.AppSpec {
+func rollbackSpec(app *catalogv1.App) *argonv1.AppSpec {
 	if i := RollbackTarget(app); app.GetUpdating() && i >= 0 {
 		return app.GetHistory()[i].GetSpec()
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -14,7 +15,7 @@ import (
 const DrainTime = 2 * time.Second
 
 // Serving reports whether an instance should receive new connections.
-func Serving(m *argonv1.Machine) bool {
+func Serving(m *catalogv1.Machine) bool {
 	return record.Healthy(m) && record.ToRun(m) && m.GetInstanceOf().GetWithdrawn() == nil
 }
 
@@ -55,7 +56,7 @@ func StartsFirst(s *argonv1.AppSpec) bool {
 func SurgeNumber(s *argonv1.AppSpec) uint32 { return s.GetInstances() + 1 }
 
 // AwaitsImage reports whether an instance's server has yet to unpack the image of the next revision.
-func AwaitsImage(m *argonv1.Machine) bool {
+func AwaitsImage(m *catalogv1.Machine) bool {
 	next, prepared := m.GetInstanceOf().GetNextImageId(), m.GetStatus().GetPreparedImage()
 	return next != "" && (prepared.GetImageId() != next || prepared.GetError() != "")
 }

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -49,7 +50,7 @@ func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 
 // RollbackTarget returns the index of the revision that a rollback restores by default, or -1. It skips failed
 // revisions, and prefers one whose instances became healthy over a later one whose update never completed.
-func RollbackTarget(app *argonv1.App) int {
+func RollbackTarget(app *catalogv1.App) int {
 	unverified := -1
 	for i, r := range slices.Backward(app.GetHistory()) {
 		switch {
@@ -65,7 +66,7 @@ func RollbackTarget(app *argonv1.App) int {
 
 // FirstRevisionNeverRan reports whether an app is at its first revision, which no update has verified, and has
 // instances that have all failed or never started.
-func FirstRevisionNeverRan(st *catalog.State, app *argonv1.App) (neverRan bool) {
+func FirstRevisionNeverRan(st *catalog.State, app *catalogv1.App) (neverRan bool) {
 	if len(app.GetHistory()) > 0 || app.GetSpec().GetJob() != nil {
 		return false
 	}
@@ -80,10 +81,10 @@ func FirstRevisionNeverRan(st *catalog.State, app *argonv1.App) (neverRan bool) 
 }
 
 // InCrashLoop reports whether an instance has crashed repeatedly. It may be running at the moment.
-func InCrashLoop(m *argonv1.Machine) bool { return m.GetStatus().GetCrashes() > 1 }
+func InCrashLoop(m *catalogv1.Machine) bool { return m.GetStatus().GetCrashes() > 1 }
 
 // HasFailed reports whether an instance has exited, has crashed recently, or fails its health check.
-func HasFailed(m *argonv1.Machine) bool {
+func HasFailed(m *catalogv1.Machine) bool {
 	s := m.GetStatus()
 	return s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetCrashes() > 0 ||
 		s.GetUnhealthy() && s.GetReason() != ""

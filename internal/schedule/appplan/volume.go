@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,18 +21,18 @@ import (
 
 // MayShareVolumes reports whether two apps may take turns in using a volume. One of them must be a
 // job. The owner is nil if the volume belongs to a machine.
-func MayShareVolumes(app, owner *argonv1.App) bool {
-	builtIn := func(a *argonv1.App) bool {
+func MayShareVolumes(app, owner *catalogv1.App) bool {
+	builtIn := func(a *catalogv1.App) bool {
 		return record.IsShare(a) || a.GetSpec().GetTemplate().GetContainer().GetBus()
 	}
 	// Only cluster admins control an app with devices, which includes the programs on its volumes.
-	hasDevices := func(a *argonv1.App) bool { return len(a.GetSpec().GetTemplate().GetContainer().GetDevices()) > 0 }
+	hasDevices := func(a *catalogv1.App) bool { return len(a.GetSpec().GetTemplate().GetContainer().GetDevices()) > 0 }
 	return owner != nil && !builtIn(app) && !builtIn(owner) && hasDevices(app) == hasDevices(owner) &&
 		(app.GetSpec().GetJob() != nil || owner.GetSpec().GetJob() != nil)
 }
 
 // checkHandover returns an error unless an instance of app may now take a volume from its user.
-func checkHandover(st *catalog.State, app *argonv1.App, user *argonv1.Machine, volume string) error {
+func checkHandover(st *catalog.State, app *catalogv1.App, user *catalogv1.Machine, volume string) error {
 	owner := st.Apps.Get(user.GetInstanceOf().GetAppId())
 	if !MayShareVolumes(app, owner) {
 		return fmt.Errorf("volume %s belongs to %s and cannot be used by this instance", volume, user.GetMeta().GetName())
@@ -46,7 +47,7 @@ func checkHandover(st *catalog.State, app *argonv1.App, user *argonv1.Machine, v
 
 // ReleaseVolumes returns updated records of the other instances that still list a volume of m.
 // ApplySpec must have succeeded for m, and the records must be committed together with m.
-func ReleaseVolumes(st *catalog.State, m *argonv1.Machine) (released []*argonv1.Machine) {
+func ReleaseVolumes(st *catalog.State, m *catalogv1.Machine) (released []*catalogv1.Machine) {
 	taken, seen := m.GetSpec().GetVolumeIds(), map[string]bool{m.GetMeta().GetId(): true}
 	for _, id := range taken {
 		for user := range st.MachinesOf(id) {
@@ -65,7 +66,7 @@ func ReleaseVolumes(st *catalog.State, m *argonv1.Machine) (released []*argonv1.
 
 // LacksVolumes reports whether an instance has released a volume. Such an instance must not start
 // until ApplySpec has restored its volumes.
-func LacksVolumes(m *argonv1.Machine) bool {
+func LacksVolumes(m *catalogv1.Machine) bool {
 	held, mounts := len(m.GetSpec().GetVolumeIds()), m.GetSpec().GetContainer().GetMounts()
 	return held < len(mounts) && mounts[held].VolumeIndex == nil
 }
@@ -102,7 +103,7 @@ func instanceMounts(mounts []*argonv1.AppVolume) []*argonv1.Mount {
 }
 
 // checkAvailable returns an error if an instance of app must not start to use an existing volume.
-func checkAvailable(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolume, v *argonv1.Volume) error {
+func checkAvailable(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVolume, v *catalogv1.Volume) error {
 	name := v.GetMeta().GetName()
 	switch {
 	case v.GetRemoving():
@@ -119,7 +120,7 @@ func checkAvailable(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolum
 }
 
 // OtherOwner returns an app that reserves a volume and cannot share it with app, or nil if there is none.
-func OtherOwner(st *catalog.State, app *argonv1.App, volume string) *argonv1.App {
+func OtherOwner(st *catalog.State, app *catalogv1.App, volume string) *catalogv1.App {
 	for _, other := range Mounting(st.InProjectOf(app), volume) {
 		if other.GetMeta().GetId() != app.GetMeta().GetId() && !MayShareVolumes(app, other) {
 			return other
@@ -129,7 +130,7 @@ func OtherOwner(st *catalog.State, app *argonv1.App, volume string) *argonv1.App
 }
 
 // Mounting returns the apps in the selected project that reserve a volume; see [Reserves].
-func Mounting(st *catalog.State, volume string) (list []*argonv1.App) {
+func Mounting(st *catalog.State, volume string) (list []*catalogv1.App) {
 	for app := range st.Apps.InProject() {
 		if Reserves(st, app, volume) {
 			list = append(list, app)
@@ -140,7 +141,7 @@ func Mounting(st *catalog.State, volume string) (list []*argonv1.App) {
 
 // Reserves reports whether one of an app's desired instances mounts the named volume, even if that instance
 // does not exist yet. An app that is scaled to zero reserves the volumes of all instance numbers.
-func Reserves(st *catalog.State, app *argonv1.App, volume string) bool {
+func Reserves(st *catalog.State, app *catalogv1.App, volume string) bool {
 	return slices.ContainsFunc(app.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
 		number, ok := instanceNumber(mount, volume)
 		if ok && app.GetSpec().GetEverywhere() {
@@ -153,7 +154,7 @@ func Reserves(st *catalog.State, app *argonv1.App, volume string) bool {
 
 // awaitsDrainedServer reports whether an app that runs on every server will regain an instance when a drain
 // ends. Such an app also reserves all instance numbers. An evacuated server is not expected to return.
-func awaitsDrainedServer(st *catalog.State, app *argonv1.App) bool {
+func awaitsDrainedServer(st *catalog.State, app *catalogv1.App) bool {
 	for s := range st.Servers.Values() {
 		if s.GetDrain() != nil && !s.GetDrain().GetEvacuate() && MatchesServer(st, app, s) {
 			return true
@@ -170,9 +171,9 @@ func MatchesVolume(mount *argonv1.AppVolume, volume string) bool {
 }
 
 // MountedVolumes yields the existing volumes that match one mount of an app, each with its instance number.
-func MountedVolumes(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolume) iter.Seq2[uint32, *argonv1.Volume] {
+func MountedVolumes(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVolume) iter.Seq2[uint32, *catalogv1.Volume] {
 	prefix, _, perInstance := strings.Cut(mount.GetName(), InstancePlaceholder)
-	return func(yield func(uint32, *argonv1.Volume) bool) {
+	return func(yield func(uint32, *catalogv1.Volume) bool) {
 		for v := range catalog.NamedFrom(&st.InProjectOf(app).Volumes, prefix) {
 			name := v.GetMeta().GetName()
 			if !strings.HasPrefix(name, prefix) || !perInstance && name != prefix {

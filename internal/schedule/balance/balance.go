@@ -3,6 +3,7 @@ package balance
 import (
 	"cmp"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -22,10 +23,10 @@ const (
 // Move is a proposed move of a machine, a volume replica or an image copy. The fields for the other
 // kinds are nil.
 type Move struct {
-	Machine *argonv1.Machine
-	Volume  *argonv1.Volume
+	Machine *catalogv1.Machine
+	Volume  *catalogv1.Volume
 	Replica *argonv1.Replica
-	Image   *argonv1.Image
+	Image   *catalogv1.Image
 	// From and To are server IDs.
 	From, To string
 	// Worth is the move's benefit relative to its size; see the package comment. Bytes is the
@@ -60,7 +61,7 @@ type Options struct {
 	Throttled []string
 	// Stays returns a one-line reason why a machine cannot move now, or an empty string if it can.
 	// If Stays is nil, all machines can move.
-	Stays func(*argonv1.Machine) string
+	Stays func(*catalogv1.Machine) string
 	// Replicas includes replicas and image copies in the search.
 	Replicas bool
 }
@@ -202,7 +203,7 @@ func sharesOf(l *placement.Load) share {
 // workOf returns the number of CPUs that a machine keeps busy. If the machine has not been measured
 // yet, workOf estimates the number by dividing the server's load among its machines in proportion
 // to their vCPUs.
-func (b *balance) workOf(m *argonv1.Machine) float64 {
+func (b *balance) workOf(m *catalogv1.Machine) float64 {
 	id := m.GetMeta().GetId()
 	if w, known := b.work[id]; known {
 		return w
@@ -225,7 +226,7 @@ func (b *balance) workOf(m *argonv1.Machine) float64 {
 
 // ofMachine returns the fraction of each of a server's resources that a machine uses. ofReplica
 // does the same for a replica.
-func (b *balance) ofMachine(m *argonv1.Machine, serverID string) (s share) {
+func (b *balance) ofMachine(m *catalogv1.Machine, serverID string) (s share) {
 	s[cpus], s[memory] = b.ledger.ShareOf(placement.NeedOf(m), serverID)
 	server := b.st.Servers.Get(serverID)
 	s[busy] = b.workOf(m) / float64(max(1, server.GetCapacity().GetCpus()))
@@ -233,14 +234,14 @@ func (b *balance) ofMachine(m *argonv1.Machine, serverID string) (s share) {
 	return s
 }
 
-func (b *balance) ofReplica(v *argonv1.Volume, r *argonv1.Replica, serverID string) (s share) {
+func (b *balance) ofReplica(v *catalogv1.Volume, r *argonv1.Replica, serverID string) (s share) {
 	have := float64(max(1, b.st.Servers.Get(serverID).GetCapacity().GetDiskBytes()))
 	s[disk], s[promised] = float64(bytesOf(b.st, v, r))/have, float64(v.GetSizeBytes())/have
 	return s
 }
 
 // bytesOf returns a replica's measured usage, or an estimate.
-func bytesOf(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
+func bytesOf(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) uint64 {
 	if u := placement.ReplicaUsage(st, v, r); u != nil {
 		return u.GetUsedBytes()
 	}

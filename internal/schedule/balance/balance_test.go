@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -33,26 +34,26 @@ func (w testCluster) server(name, zone string) *argonv1.Server {
 	return s
 }
 
-func (w testCluster) machine(name, on string, memory uint64, volumes ...string) *argonv1.Machine {
-	m := &argonv1.Machine{
+func (w testCluster) machine(name, on string, memory uint64, volumes ...string) *catalogv1.Machine {
+	m := &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: name, Name: name}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: memory, VolumeIds: volumes},
-		Run: &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &argonv1.Assignment{ServerId: on, Epoch: 1},
-		Status: &argonv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1},
+		Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING}, Assignment: &catalogv1.Assignment{ServerId: on, Epoch: 1},
+		Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING, ServerId: on, Epoch: 1},
 	}
 	w.Machines.Put(name, m)
 	return m
 }
 
 // reportUsage records a machine's usage in its server's usage report.
-func (w testCluster) reportUsage(m *argonv1.Machine, u *argonv1.WorkloadUsage) {
+func (w testCluster) reportUsage(m *catalogv1.Machine, u *argonv1.WorkloadUsage) {
 	on := m.GetAssignment().GetServerId()
 	u.MachineId = m.GetMeta().GetId()
 	w.Usage.Put(on, &argonv1.Usage{Workloads: append(w.Usage.Get(on).GetWorkloads(), u)})
 }
 
 // volume adds a volume that is fully written.
-func (w testCluster) volume(name string, size uint64, on ...string) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, DesiredReplicas: uint32(len(on)), Epoch: 1, Clean: true}
+func (w testCluster) volume(name string, size uint64, on ...string) *catalogv1.Volume {
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size, DesiredReplicas: uint32(len(on)), Epoch: 1, Clean: true}
 	for i, id := range on {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: id, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC})
 		w.Servers.Get(id).Used.DiskBytes += size
@@ -61,8 +62,8 @@ func (w testCluster) volume(name string, size uint64, on ...string) *argonv1.Vol
 	return v
 }
 
-func (w testCluster) image(name string, size uint64, on ...string) *argonv1.Image {
-	i := &argonv1.Image{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size}
+func (w testCluster) image(name string, size uint64, on ...string) *catalogv1.Image {
+	i := &catalogv1.Image{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size}
 	for _, id := range on {
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: id, Ready: true})
 		w.Servers.Get(id).Used.DiskBytes += size
@@ -226,7 +227,7 @@ func TestDataGoesToItsMachine(t *testing.T) {
 	w.volume("other", gib, "d")
 	w.machine("m", "d", 8*gib, "v")
 	o := all(5)
-	o.Stays = func(*argonv1.Machine) string { return "it is pinned" }
+	o.Stays = func(*catalogv1.Machine) string { return "it is pinned" }
 	if moves := Find(w.ledger(), o); len(moves) != 1 || moves[0].Volume.GetMeta().GetId() != "v" || moves[0].To != "d" {
 		t.Errorf("want a replica of v to move to d, got %v", moves)
 	}
@@ -289,7 +290,7 @@ func TestBalanceTerminates(t *testing.T) {
 		for n := 0; ; n++ {
 			o := all(rapid.IntRange(1, 4).Draw(t, "max moves"))
 			o.Limits = Limits{PerServer: rapid.IntRange(0, 2).Draw(t, "server limit"), PerLink: rapid.IntRange(0, 2).Draw(t, "link limit")}
-			o.Stays = func(m *argonv1.Machine) string { return HoldReason(w.State, m, time.Time{}) }
+			o.Stays = func(m *catalogv1.Machine) string { return HoldReason(w.State, m, time.Time{}) }
 			moves := Find(w.ledger(), o)
 			if len(moves) == 0 {
 				return

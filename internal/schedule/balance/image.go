@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
@@ -27,7 +28,7 @@ func (b *balance) images(from string) (found []moveCandidate) {
 	return found
 }
 
-func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
+func (b *balance) findImageMove(i *catalogv1.Image, from string) (Move, bool) {
 	if lineage.ImageInUse(b.st, i.GetMeta().GetId(), from) {
 		return Move{}, false
 	}
@@ -52,7 +53,7 @@ func (b *balance) findImageMove(i *argonv1.Image, from string) (Move, bool) {
 	return Move{Image: i, From: from, To: to[0], Worth: worth, Bytes: size}, worth >= MinWorth
 }
 
-func (b *balance) ofImage(i *argonv1.Image, serverID string) (s share) {
+func (b *balance) ofImage(i *catalogv1.Image, serverID string) (s share) {
 	part := float64(i.GetSizeBytes()) / float64(max(1, b.st.Servers.Get(serverID).GetCapacity().GetDiskBytes()))
 	s[disk], s[promised] = part, part
 	return s

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -76,7 +77,7 @@ func TestSearchResumes(t *testing.T) {
 	}
 	w.server("empty", "")
 	asked, o := 0, all(5)
-	o.Stays = func(m *argonv1.Machine) string {
+	o.Stays = func(m *catalogv1.Machine) string {
 		if asked++; m.GetMeta().GetId() == "s4990" {
 			return ""
 		}

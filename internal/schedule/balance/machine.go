@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -36,7 +36,7 @@ func (b *balance) machines(from string) (found []moveCandidate) {
 // unitOf returns a key that groups machines, so that only one machine per key moves at a time. For
 // an app instance the key is the app's ID, because the app might tolerate only one unavailable
 // instance. For any other machine the key is the machine's ID.
-func unitOf(m *argonv1.Machine) string {
+func unitOf(m *catalogv1.Machine) string {
 	return cmp.Or(m.GetInstanceOf().GetAppId(), m.GetMeta().GetId())
 }
 
@@ -44,7 +44,7 @@ func unitOf(m *argonv1.Machine) string {
 // that placement would choose, which is near the machine's volumes; the least allocated server; and
 // the least loaded server. The rule argument names the placement rule that the machine violates, if
 // any (see violatedRule).
-func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best Move, ok bool) {
+func (b *balance) bestMachineMove(m *catalogv1.Machine, from, rule string) (best Move, ok bool) {
 	if b.Stays != nil && b.Stays(m) != "" {
 		return best, false
 	}
@@ -78,7 +78,7 @@ func (b *balance) bestMachineMove(m *argonv1.Machine, from, rule string) (best M
 	return best, ok
 }
 
-func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
+func (b *balance) worthOfMachine(m *catalogv1.Machine, from, to string) float64 {
 	leaves, comes := b.ofMachine(m, from), b.ofMachine(m, to)
 	g, size := gain(b.recount(from), b.recount(to), leaves, comes)
 	if !record.IsContainer(m) { // an instance is restarted, so its write rate is irrelevant
@@ -89,7 +89,7 @@ func (b *balance) worthOfMachine(m *argonv1.Machine, from, to string) float64 {
 
 // remoteFraction returns the fraction, from 0 to 1, of a machine's volume bytes that have no
 // in-sync replica on the server.
-func (b *balance) remoteFraction(m *argonv1.Machine, serverID string) float64 {
+func (b *balance) remoteFraction(m *catalogv1.Machine, serverID string) float64 {
 	all := b.volumeBytes(m)
 	if all == 0 {
 		return 0
@@ -106,7 +106,7 @@ func (b *balance) remoteFraction(m *argonv1.Machine, serverID string) float64 {
 	return 1 - float64(here)/float64(all)
 }
 
-func (b *balance) volumeBytes(m *argonv1.Machine) (sum uint64) {
+func (b *balance) volumeBytes(m *catalogv1.Machine) (sum uint64) {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		sum += b.st.Volumes.Get(id).GetSizeBytes()
 	}

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
@@ -61,7 +61,7 @@ func (w testCluster) proxmox() (moved int) {
 	for {
 		st := w.Relink()
 		loads := map[string]float64{}
-		share := func(m *argonv1.Machine, on string) float64 {
+		share := func(m *catalogv1.Machine, on string) float64 {
 			have := st.Servers.Get(on).GetCapacity()
 			return (float64(m.GetSpec().GetCpus())/float64(have.GetCpus()) + float64(m.GetSpec().GetMemoryBytes())/float64(have.GetMemoryBytes())) / 2
 		}
@@ -190,7 +190,7 @@ func (w testCluster) hbal(b *testing.B, path string) (after testCluster, e moveC
 
 // compare adds to e the cost of moving a machine and its disk from their original servers to the
 // given primary and secondary servers.
-func (e *moveCost) compare(m *argonv1.Machine, v *argonv1.Volume, primary, secondary string) {
+func (e *moveCost) compare(m *catalogv1.Machine, v *catalogv1.Volume, primary, secondary string) {
 	had := []string{v.GetReplicas()[0].GetServerId(), v.GetReplicas()[1].GetServerId()}
 	for _, id := range []string{primary, secondary} {
 		if !slices.Contains(had, id) {

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -75,7 +76,7 @@ func WaitReason(st *catalog.State, now time.Time, lost map[string]time.Time) str
 }
 
 // awaitingResync reports whether rebalancing still waits for an out-of-sync replica.
-func awaitingResync(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica, now time.Time) bool {
+func awaitingResync(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica, now time.Time) bool {
 	status := st.VolumeStatus.Get(v.GetMeta().GetId())
 	copied := slices.ContainsFunc(status.GetResyncs(), func(c *argonv1.ResyncProgress) bool { return c.GetReplicaId() == r.GetId() })
 	return within(resyncWait, r.GetSince(), now) ||
@@ -141,7 +142,7 @@ const HoldProposed = "moves of running machines are only proposed"
 
 // HoldReason returns a one-line reason why a machine may not be moved automatically now, or "" if
 // it may.
-func HoldReason(st *catalog.State, m *argonv1.Machine, now time.Time) string {
+func HoldReason(st *catalog.State, m *catalogv1.Machine, now time.Time) string {
 	last := m.GetAssignment().GetLastMigration()
 	switch {
 	case m.GetSpec().GetRebalance() == argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER:
@@ -189,7 +190,7 @@ func NewHolds(st *catalog.State, now time.Time) *Holds {
 
 // Reason is like HoldReason, but also returns a reason for an instance whose app cannot tolerate
 // another unavailable instance.
-func (h *Holds) Reason(m *argonv1.Machine) string {
+func (h *Holds) Reason(m *catalogv1.Machine) string {
 	id := m.GetInstanceOf().GetAppId()
 	if why := HoldReason(h.st, m, h.now); why != "" || id == "" {
 		return why
@@ -201,7 +202,7 @@ func (h *Holds) Reason(m *argonv1.Machine) string {
 }
 
 // ofApp returns the reason why no instance of the app may be interrupted now, or "" if one may.
-func (h *Holds) ofApp(app *argonv1.App) string {
+func (h *Holds) ofApp(app *catalogv1.App) string {
 	if app.GetSpec().GetJob() != nil {
 		return "it is a task of a job"
 	}

@@ -37,7 +37,7 @@ func TestWaitsForResync(t *testing.T) {
 		r := w.volume("v", gib, "a", "b").GetReplicas()[1]
 		r.State, r.Since = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, ago(tt.since)
 		if tt.further > 0 {
-			w.VolumeStatus.Put("v", &argonv1.VolumeStatus{Updated: ago(tt.further), Resyncs: []*argonv1.ResyncProgress{{ReplicaId: r.GetId()}}})
+			w.VolumeStatus.Put("v", &argonv1.PrimaryStatus{Updated: ago(tt.further), Resyncs: []*argonv1.ResyncProgress{{ReplicaId: r.GetId()}}})
 		}
 		if tt.down {
 			w.Leases.Delete("b")

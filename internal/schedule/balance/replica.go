@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -34,7 +35,7 @@ func (b *balance) replicas(from string) (found []moveCandidate) {
 
 // healthy reports whether a volume has all its replicas, all are in sync, and none is being moved
 // or is due to be removed.
-func healthy(v *argonv1.Volume) bool {
+func healthy(v *catalogv1.Volume) bool {
 	return !v.GetRemoving() && len(v.GetReplicas()) >= int(v.GetDesiredReplicas()) &&
 		!slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 			return !record.InSync(r) || r.GetMoving() || r.GetRetiring()
@@ -43,7 +44,7 @@ func healthy(v *argonv1.Volume) bool {
 
 // immovable reports whether a replica must stay because clones on its disk read from it or a
 // snapshot is being taken. Existing snapshots move with the replica (docs/decisions/0013).
-func (b *balance) immovable(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (b *balance) immovable(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return !record.Taken(s) }) ||
 		lineage.ParentNeeded(b.st, v.GetMeta().GetId(), r)
 }
@@ -51,7 +52,7 @@ func (b *balance) immovable(v *argonv1.Volume, r *argonv1.Replica) bool {
 // bestReplicaMove returns the best move for one replica. It considers two targets: the server where
 // a new replica would be placed, and the server that runs the volume's machine. The move must not
 // reduce zone diversity.
-func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
+func (b *balance) bestReplicaMove(v *catalogv1.Volume, r *argonv1.Replica) (best Move, ok bool) {
 	if b.immovable(v, r) {
 		return best, false
 	}
@@ -83,7 +84,7 @@ func (b *balance) bestReplicaMove(v *argonv1.Volume, r *argonv1.Replica) (best M
 	return best, ok
 }
 
-func (b *balance) worthOfReplica(v *argonv1.Volume, r *argonv1.Replica, to string) float64 {
+func (b *balance) worthOfReplica(v *catalogv1.Volume, r *argonv1.Replica, to string) float64 {
 	from := r.GetServerId()
 	g, size := gain(sharesOf(&b.loads[b.indexByID[from]]), sharesOf(&b.loads[b.indexByID[to]]), b.ofReplica(v, r, from),
 		b.ofReplica(v, r, to))
@@ -107,7 +108,7 @@ func (b *balance) moreCrowded(to, from string, others []string) bool {
 
 // localityGain returns the data locality bonus for moving a replica to a server on which a machine
 // uses the volume. Like Move.Worth, the bonus is relative to the size of the move.
-func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
+func (b *balance) localityGain(v *catalogv1.Volume) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if on := m.GetAssignment().GetServerId(); on != "" && !slices.Contains(record.ReplicaServers(v), on) {
 			worth += b.localityValue(v, on) / max(b.ofReplica(v, v.GetReplicas()[0], on).sum(), 1e-9)
@@ -118,7 +119,7 @@ func (b *balance) localityGain(v *argonv1.Volume) (worth float64) {
 
 // localityValue returns the benefit of having a volume's replica on a server, for the machines on
 // that server that use the volume.
-func (b *balance) localityValue(v *argonv1.Volume, serverID string) (worth float64) {
+func (b *balance) localityValue(v *catalogv1.Volume, serverID string) (worth float64) {
 	for m := range b.st.MachinesOf(v.GetMeta().GetId()) {
 		if m.GetAssignment().GetServerId() == serverID {
 			worth += localityWorth * float64(v.GetSizeBytes()) / float64(max(1, b.volumeBytes(m))) * b.ofMachine(m, serverID).sum()

@@ -1,6 +1,7 @@
 package balance
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
@@ -9,7 +10,7 @@ import (
 
 // usageOf returns a machine's measured usage, or nil if it is unknown. Servers report infrequently,
 // so the usage of a recently migrated machine may come from its previous server.
-func (b *balance) usageOf(m *argonv1.Machine) *argonv1.WorkloadUsage {
+func (b *balance) usageOf(m *catalogv1.Machine) *argonv1.WorkloadUsage {
 	id, a := m.GetMeta().GetId(), m.GetAssignment()
 	if w, known := b.usage[id]; known {
 		return w
@@ -53,7 +54,7 @@ func (b *balance) recount(serverID string) share {
 // machine uses. It skips the machine's own server and the servers whose indexes are in the last
 // argument, which must be sorted. Ordinary placement would not find this server, because placement
 // considers allocations rather than measured usage.
-func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID string) {
+func (b *balance) idlest(m *catalogv1.Machine, from string, but []int) (serverID string) {
 	takes, own, least := b.ofMachine(m, from), b.indexByID[from], 0.0
 	for i := range b.loads {
 		if len(but) > 0 && but[0] == i {
@@ -75,7 +76,7 @@ func (b *balance) idlest(m *argonv1.Machine, from string, but []int) (serverID s
 // progress. The remaining bandwidth is spent resending data that the guest modifies in the
 // meantime. A migration is assumed to get half the bandwidth of the slower of the two servers'
 // NICs.
-func (b *balance) convergence(m *argonv1.Machine, from, to string) float64 {
+func (b *balance) convergence(m *catalogv1.Machine, from, to string) float64 {
 	speed := min(placement.LinkSpeed(b.st, from), placement.LinkSpeed(b.st, to)) / 2
 	return max(0, 1-float64(b.usageOf(m).GetWrittenBytesPerSecond())/speed)
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -52,7 +53,7 @@ func TestWritesCost(t *testing.T) {
 		}
 		for what, o := range map[string]Options{
 			"machine": {MaxMoves: 1},
-			"replica": {MaxMoves: 1, Replicas: true, Stays: func(*argonv1.Machine) string { return "it is pinned" }},
+			"replica": {MaxMoves: 1, Replicas: true, Stays: func(*catalogv1.Machine) string { return "it is pinned" }},
 		} {
 			got := ""
 			for _, m := range Find(w.ledger(), o) {

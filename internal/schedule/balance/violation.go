@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -26,7 +27,7 @@ const (
 
 // canSpread reports whether moving the volume's replica from the given server to another zone could
 // put it further from the volume's other replicas.
-func (b *balance) canSpread(v *argonv1.Volume, from string) bool {
+func (b *balance) canSpread(v *catalogv1.Volume, from string) bool {
 	if len(b.openZones()) == 0 || len(b.zones) == 1 && b.zones[0] == b.zone(from) {
 		return false
 	}
@@ -78,14 +79,14 @@ next:
 // fitsForSpread reports whether a server has the capacity for a replica that moves for zone
 // diversity. Thin volumes grow, so the move must not overcommit the target's disk space. If the
 // source is already overcommitted, the target may be overcommitted up to the same degree.
-func (b *balance) fitsForSpread(v *argonv1.Volume, r *argonv1.Replica, to string) bool {
+func (b *balance) fitsForSpread(v *catalogv1.Volume, r *argonv1.Replica, to string) bool {
 	l, comes := &b.loads[b.indexByID[to]], b.ofReplica(v, r, to)
 	return l.Disk+comes[disk] <= zoneFillLimit && l.Promised+comes[promised] <= max(1, b.loads[b.indexByID[r.GetServerId()]].Promised)
 }
 
 // rulesOf returns a machine's affinity and anti-affinity keys in the form that MachinesInGroup
 // expects.
-func rulesOf(m *argonv1.Machine) (keys []string) {
+func rulesOf(m *catalogv1.Machine) (keys []string) {
 	if word := record.AntiAffinityGroup(m); word != "" {
 		keys = append(keys, "anti-affinity/"+word)
 	}
@@ -97,7 +98,7 @@ func rulesOf(m *argonv1.Machine) (keys []string) {
 
 // violatedRule returns the name of a rule that the machine might satisfy better on another server,
 // or "" if there is none.
-func (b *balance) violatedRule(m *argonv1.Machine) string {
+func (b *balance) violatedRule(m *catalogv1.Machine) string {
 	from := m.GetAssignment().GetServerId()
 	for _, key := range rulesOf(m) {
 		rule, _, _ := strings.Cut(key, "/")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -80,7 +81,7 @@ func TestAffinityViolationsAreFixed(t *testing.T) {
 			t.Errorf("%s: got moves during a migration: %+v", rule, moves)
 		}
 		o := all(5)
-		o.Stays = func(*argonv1.Machine) string { return "it is pinned" }
+		o.Stays = func(*catalogv1.Machine) string { return "it is pinned" }
 		if moves := Find(broken().ledger(), o); len(moves) > 0 {
 			t.Errorf("%s: got moves with both machines pinned: %+v", rule, moves)
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -22,7 +23,7 @@ func evacuates(st *catalog.State, d *argonv1.CephDisk) bool {
 }
 
 // DataServers returns the servers that have a disk that stays in the store.
-func DataServers(st *catalog.State, s *argonv1.Store) (servers []*argonv1.Server) {
+func DataServers(st *catalog.State, s *catalogv1.Store) (servers []*argonv1.Server) {
 	for _, d := range s.GetDeployment().GetDisks() {
 		if server := st.Servers.Get(d.GetServerId()); !evacuates(st, d) && !slices.Contains(servers, server) {
 			servers = append(servers, server)
@@ -39,7 +40,7 @@ func zoneAt(s *argonv1.Server, depth int) string {
 
 // ZoneDepth returns the outermost level of nested zones that has a zone for each replica, or 0 if
 // there is none. A server without a zone counts as a zone of its own.
-func ZoneDepth(st *catalog.State, s *argonv1.Store) int {
+func ZoneDepth(st *catalog.State, s *catalogv1.Store) int {
 	servers, deepest := DataServers(st, s), 0
 	for _, server := range servers {
 		if zone := server.GetZone(); zone != "" {
@@ -63,12 +64,12 @@ func LocationAt(s *argonv1.Server, depth int) deploy.Location {
 }
 
 // Location returns a server's position in a store's CRUSH hierarchy.
-func Location(st *catalog.State, s *argonv1.Store, server *argonv1.Server) deploy.Location {
+func Location(st *catalog.State, s *catalogv1.Store, server *argonv1.Server) deploy.Location {
 	return LocationAt(server, ZoneDepth(st, s))
 }
 
 // Layout returns the desired distribution of a deployed store's data.
-func Layout(st *catalog.State, s *argonv1.Store) deploy.Layout {
+func Layout(st *catalog.State, s *catalogv1.Store) deploy.Layout {
 	var capacity uint64
 	for _, d := range s.GetDeployment().GetDisks() {
 		capacity += d.GetSizeBytes()

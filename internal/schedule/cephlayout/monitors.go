@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -24,7 +25,7 @@ func Stays(st *catalog.State, m *argonv1.CephMonitor) bool {
 
 // AddMonitors adds missing monitors to a store's record. A store has three monitors if its disks are
 // on several servers and three servers are suitable, and otherwise one.
-func AddMonitors(st *catalog.State, s *argonv1.Store) {
+func AddMonitors(st *catalog.State, s *catalogv1.Store) {
 	d, depth := s.GetDeployment(), max(1, ZoneDepth(st, s))
 	zone := func(server *argonv1.Server) string { return zoneAt(server, depth) }
 	have, perZone := 0, map[string]int{}
@@ -56,7 +57,7 @@ func AddMonitors(st *catalog.State, s *argonv1.Store) {
 }
 
 // monitorCandidates returns the servers that can take a monitor, starting with those that have disks.
-func monitorCandidates(st *catalog.State, s *argonv1.Store) (servers []*argonv1.Server) {
+func monitorCandidates(st *catalog.State, s *catalogv1.Store) (servers []*argonv1.Server) {
 	for _, server := range slices.AppendSeq(DataServers(st, s), st.Servers.Values()) {
 		id := server.GetMeta().GetId()
 		if CheckServer(st, server) == nil && cephrecord.MonitorOn(s, id) == nil && !slices.Contains(servers, server) {

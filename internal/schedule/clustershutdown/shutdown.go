@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -52,7 +53,7 @@ func Progress(st *catalog.State) *argonv1.ShutdownProgress {
 		return p
 	}
 	active, unreachable := activeWorkloads(st)
-	slices.SortFunc(active, func(a, b *argonv1.Machine) int {
+	slices.SortFunc(active, func(a, b *catalogv1.Machine) int {
 		return cmp.Or(byPriority(a, b), cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()))
 	})
 	if p.Remaining = uint32(len(active)); len(active) > 0 {
@@ -72,7 +73,7 @@ func Progress(st *catalog.State) *argonv1.ShutdownProgress {
 
 // activeWorkloads returns the workloads that have not been reported as stopped, split by whether
 // their server has a lease.
-func activeWorkloads(st *catalog.State) (reachable, unreachable []*argonv1.Machine) {
+func activeWorkloads(st *catalog.State) (reachable, unreachable []*catalogv1.Machine) {
 	for m := range st.Machines.Values() {
 		switch {
 		case record.AtRest(m):
@@ -85,7 +86,7 @@ func activeWorkloads(st *catalog.State) (reachable, unreachable []*argonv1.Machi
 	return reachable, unreachable
 }
 
-func byPriority(a, b *argonv1.Machine) int {
+func byPriority(a, b *catalogv1.Machine) int {
 	return cmp.Compare(record.Priority(a), record.Priority(b))
 }
 
@@ -142,7 +143,7 @@ func nextStopping(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Dur
 		s.Phase, s.Priority, s.StartOrders = record.ShutdownStopped, argonv1.Priority_PRIORITY_HIGHEST, nil
 		return s
 	}
-	var running []*argonv1.Machine
+	var running []*catalogv1.Machine
 	stopping, nextOrders := map[string]bool{}, map[string]uint32{} // by project
 	for _, m := range active {
 		switch project := m.GetMeta().GetProject(); {
@@ -166,7 +167,7 @@ func nextStopping(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Dur
 // nextStarting releases the highest priority that s holds, once the workloads that were released
 // earlier have started or are overdue. It returns nil if no workload is held after that.
 func nextStarting(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Duration) *argonv1.ClusterShutdown {
-	var held []*argonv1.Machine
+	var held []*catalogv1.Machine
 	starting := false
 	for m := range st.Machines.Values() {
 		switch {
@@ -185,7 +186,7 @@ func nextStarting(st *catalog.State, s *argonv1.ClusterShutdown, waited time.Dur
 		return s
 	}
 	released := record.Priority(slices.MaxFunc(held, byPriority))
-	if held = slices.DeleteFunc(held, func(m *argonv1.Machine) bool { return record.Priority(m) == released }); len(held) == 0 {
+	if held = slices.DeleteFunc(held, func(m *catalogv1.Machine) bool { return record.Priority(m) == released }); len(held) == 0 {
 		return nil
 	}
 	s.Priority = slices.MaxFunc(held, byPriority).GetSpec().GetPriority()

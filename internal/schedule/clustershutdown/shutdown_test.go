@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -47,10 +48,10 @@ func cluster(s *argonv1.ClusterShutdown, changes ...change) *catalog.State {
 func machine(server string, p argonv1.Priority, state argonv1.MachineState) change {
 	return func(st *catalog.State) {
 		id := fmt.Sprint("m", st.Machines.Len())
-		st.Machines.Put(id, &argonv1.Machine{
+		st.Machines.Put(id, &catalogv1.Machine{
 			Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{Priority: p},
-			Run:        &argonv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
-			Assignment: &argonv1.Assignment{ServerId: server}, Status: &argonv1.MachineStatus{State: state, ServerId: server},
+			Run:        &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING},
+			Assignment: &catalogv1.Assignment{ServerId: server}, Status: &catalogv1.MachineStatus{State: state, ServerId: server},
 		})
 	}
 }

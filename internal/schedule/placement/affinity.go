@@ -1,7 +1,7 @@
 package placement
 
 import (
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -28,7 +28,7 @@ func prefixed(with, word string) string {
 }
 
 // keysOf returns the keys of the groups that a machine belongs to.
-func keysOf(m *argonv1.Machine) [3]string {
+func keysOf(m *catalogv1.Machine) [3]string {
 	return [3]string{m.GetInstanceOf().GetAppId(), antiAffinityKey(record.AntiAffinityGroup(m)), affinityKey(record.AffinityGroup(m))}
 }
 
@@ -46,7 +46,7 @@ func (l *Ledger) groupFor(key string) *affinityGroup {
 }
 
 // count updates the group counts for a machine that is added (n = 1) or removed (n = -1).
-func (l *Ledger) count(m *argonv1.Machine, n int32) {
+func (l *Ledger) count(m *catalogv1.Machine, n int32) {
 	if len(l.groups) == 0 {
 		return
 	}

@@ -18,7 +18,7 @@ import (
 
 // dedicatedConditions returns the conditions for a machine's dedicated resources. Resources that
 // the machine already holds count as free. m may be nil.
-func dedicatedConditions(st *catalog.State, m *argonv1.Machine) (must []condition) {
+func dedicatedConditions(st *catalog.State, m *catalogv1.Machine) (must []condition) {
 	for _, r := range dedicatedResources(st, m) {
 		must = append(must, condition{
 			func(c *candidate) bool { return r.freeOn(c.server) }, fmt.Errorf("no available server has %s", r.name),
@@ -28,7 +28,7 @@ func dedicatedConditions(st *catalog.State, m *argonv1.Machine) (must []conditio
 }
 
 // CheckDedicated returns an error if a server cannot provide a machine's dedicated resources.
-func CheckDedicated(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) error {
+func CheckDedicated(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) error {
 	for _, r := range dedicatedResources(st, m) {
 		if !r.freeOn(s) {
 			return fmt.Errorf("the server does not have %s", r.name)
@@ -42,8 +42,8 @@ type dedicatedResource struct {
 	freeOn func(*argonv1.Server) bool
 }
 
-func dedicatedResources(st *catalog.State, m *argonv1.Machine) (list []dedicatedResource) {
-	add := func(name string, freeOn func(*catalog.State, *argonv1.Machine, *argonv1.Server) bool) {
+func dedicatedResources(st *catalog.State, m *catalogv1.Machine) (list []dedicatedResource) {
+	add := func(name string, freeOn func(*catalog.State, *catalogv1.Machine, *argonv1.Server) bool) {
 		list = append(list, dedicatedResource{name, func(s *argonv1.Server) bool { return freeOn(st, m, s) }})
 	}
 	spec := m.GetSpec()
@@ -60,12 +60,12 @@ func dedicatedResources(st *catalog.State, m *argonv1.Machine) (list []dedicated
 }
 
 // neighbors returns the machines other than m that are assigned or migrating to a server.
-func neighbors(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) []*argonv1.Machine {
+func neighbors(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) []*catalogv1.Machine {
 	all := slices.Collect(st.MachinesOn(s.GetMeta().GetId()))
-	return slices.DeleteFunc(all, func(o *argonv1.Machine) bool { return o.GetMeta().GetId() == m.GetMeta().GetId() })
+	return slices.DeleteFunc(all, func(o *catalogv1.Machine) bool { return o.GetMeta().GetId() == m.GetMeta().GetId() })
 }
 
-func hasFreeCPUs(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
+func hasFreeCPUs(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) bool {
 	// Specs have been validated, and a server with an invalid list has no CPUs to offer.
 	wanted, _ := hardware.ParseCPUSet(m.GetSpec().GetCpuset())
 	free, _ := hardware.ParseCPUSet(s.GetInventory().GetCpuset())
@@ -78,7 +78,7 @@ func hasFreeCPUs(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool 
 	return wanted.IsSubsetOf(free)
 }
 
-func hasFreeHugePages(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
+func hasFreeHugePages(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) bool {
 	page, needed := m.GetSpec().GetHugePageBytes(), m.GetSpec().GetMemoryBytes()
 	for _, o := range neighbors(st, m, s) {
 		if o.GetSpec().GetHugePageBytes() == page {
@@ -99,7 +99,7 @@ func hugePageMemory(s *argonv1.Server) (sum uint64) {
 	return sum
 }
 
-func hasFreeDevices(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
+func hasFreeDevices(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) bool {
 	return AllocateDevices(st, m, s) != nil
 }
 
@@ -119,23 +119,23 @@ func InPool(pool *catalogv1.DevicePool, s *argonv1.Server, d *argonv1.HostDevice
 }
 
 // HoldsDevice reports whether a device of the machine's server is allocated to the machine.
-func HoldsDevice(m *argonv1.Machine, d *argonv1.HostDevice) bool {
+func HoldsDevice(m *catalogv1.Machine, d *argonv1.HostDevice) bool {
 	return slices.ContainsFunc(m.GetAssignment().GetDevices(), func(h *argonv1.HostDevice) bool {
 		return h.GetAddress() == d.GetAddress() && h.GetId() == d.GetId()
 	})
 }
 
 // usableDevices returns a server's devices that neither the host nor a machine other than m uses.
-func usableDevices(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) []*argonv1.HostDevice {
+func usableDevices(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) []*argonv1.HostDevice {
 	others := neighbors(st, m, s)
 	return slices.DeleteFunc(slices.Clone(s.GetInventory().GetDevices()), func(d *argonv1.HostDevice) bool {
-		return d.GetProblem() != "" || slices.ContainsFunc(others, func(o *argonv1.Machine) bool { return HoldsDevice(o, d) })
+		return d.GetProblem() != "" || slices.ContainsFunc(others, func(o *catalogv1.Machine) bool { return HoldsDevice(o, d) })
 	})
 }
 
 // KeepsDedicated reports whether a machine's server can still provide its dedicated resources,
 // including the very devices that are allocated to it.
-func KeepsDedicated(st *catalog.State, m *argonv1.Machine) bool {
+func KeepsDedicated(st *catalog.State, m *catalogv1.Machine) bool {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
 	held := slices.DeleteFunc(usableDevices(st, m, s), func(d *argonv1.HostDevice) bool { return !HoldsDevice(m, d) })
 	return len(held) == len(m.GetSpec().GetDevicePools()) && CheckDedicated(st, m, s) == nil
@@ -143,7 +143,7 @@ func KeepsDedicated(st *catalog.State, m *argonv1.Machine) bool {
 
 // AllocateDevices chooses one of a server's devices for each of a machine's pools. It returns nil if
 // there are too few. Pools may overlap, so it computes a bipartite matching (Kuhn's algorithm).
-func AllocateDevices(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) []*argonv1.HostDevice {
+func AllocateDevices(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) []*argonv1.HostDevice {
 	pools := m.GetSpec().GetDevicePools()
 	if len(pools) == 0 {
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -67,7 +68,7 @@ type Demand struct {
 	Zone   string
 	Labels map[string]string
 	// Dedicated is the machine if it has pinned CPUs, huge pages or host devices, and otherwise nil.
-	Dedicated *argonv1.Machine
+	Dedicated *catalogv1.Machine
 	// The On field, if set, is the only acceptable server. The First field, if set, is the
 	// preferred server, provided that it has capacity.
 	On, First string
@@ -361,8 +362,8 @@ func CheckVolumeAccess(st *catalog.State, volumeIDs []string, serverID string) e
 // pinningVolume returns a local volume among the given volumes, or nil if there is none. A local
 // volume pins its workload to one server, so pinningVolume returns an error if two local volumes
 // are on different servers.
-func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, error) {
-	var to *argonv1.Volume
+func pinningVolume(st *catalog.State, volumeIDs []string) (*catalogv1.Volume, error) {
+	var to *catalogv1.Volume
 	for _, id := range volumeIDs {
 		v := st.Volumes.Get(id)
 		switch home := driver.Home(v); {
@@ -377,7 +378,7 @@ func pinningVolume(st *catalog.State, volumeIDs []string) (*argonv1.Volume, erro
 	return to, nil
 }
 
-func localVolumeError(st *catalog.State, v *argonv1.Volume) error {
+func localVolumeError(st *catalog.State, v *catalogv1.Volume) error {
 	home := driver.Home(v)
 	return fmt.Errorf("disk %s is local to server %s", v.GetMeta().GetName(), cmp.Or(st.Servers.Get(home).GetMeta().GetName(), home))
 }

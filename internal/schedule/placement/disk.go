@@ -4,6 +4,7 @@ import (
 	"iter"
 	"math"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -43,8 +44,8 @@ func DisksOf(st *catalog.State, s *argonv1.Server, usage *argonv1.Usage) *Disks 
 }
 
 // ReplicasOn yields a server's replicas with their volumes.
-func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*argonv1.Volume, *argonv1.Replica] {
-	return func(yield func(*argonv1.Volume, *argonv1.Replica) bool) {
+func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*catalogv1.Volume, *argonv1.Replica] {
+	return func(yield func(*catalogv1.Volume, *argonv1.Replica) bool) {
 		for v := range st.VolumesOn(serverID) {
 			for _, r := range v.GetReplicas() {
 				if r.GetServerId() == serverID && !yield(v, r) {
@@ -58,7 +59,7 @@ func ReplicasOn(st *catalog.State, serverID string) iter.Seq2[*argonv1.Volume, *
 // Choose returns the disk for a new replica and accounts for the replica there. It returns "" if no
 // disk is eligible. A clone goes to the disk that has its snapshot. Any other replica goes to the
 // disk with the lowest combination of used space, provisioned space and I/O load.
-func (d *Disks) Choose(v *argonv1.Volume) (name string) {
+func (d *Disks) Choose(v *catalogv1.Volume) (name string) {
 	defer func() {
 		d.provisioned[name] += v.GetSizeBytes()
 		d.incoming[name] += CopyBytes(d.st, v)
@@ -80,7 +81,7 @@ func (d *Disks) Choose(v *argonv1.Volume) (name string) {
 }
 
 // load scores a disk; lower is better. A disk that is always busy counts as 25% fuller.
-func (d *Disks) load(name string, v *argonv1.Volume) float64 {
+func (d *Disks) load(name string, v *catalogv1.Volume) float64 {
 	u := record.DiskUsage(d.usage, name)
 	if u == nil || !hasFreeSpace(u, d.incoming[name]+max(minReplicaBytes, CopyBytes(d.st, v))) {
 		return math.MaxFloat32
@@ -99,7 +100,7 @@ const diskImbalanceThreshold = 0.15
 
 // DiskMove is the move of a replica to another disk of the same server.
 type DiskMove struct {
-	Volume  *argonv1.Volume
+	Volume  *catalogv1.Volume
 	Replica *argonv1.Replica
 	To      string
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -41,7 +42,7 @@ func TestChoose(t *testing.T) {
 		disks := DisksOf(f.now(), s, measured)
 		var got []string
 		for range c.want {
-			got = append(got, disks.Choose(&argonv1.Volume{SizeBytes: 10 * gib, Epoch: 1}))
+			got = append(got, disks.Choose(&catalogv1.Volume{SizeBytes: 10 * gib, Epoch: 1}))
 		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)

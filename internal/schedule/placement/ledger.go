@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -94,7 +95,7 @@ func (l *Ledger) touch(serverID string, p part) {
 }
 
 // PutMachine adds or replaces a machine.
-func (l *Ledger) PutMachine(m *argonv1.Machine) {
+func (l *Ledger) PutMachine(m *catalogv1.Machine) {
 	l.releaseMachine(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.touchMachine(m)
 	l.count(m, 1)
@@ -102,12 +103,12 @@ func (l *Ledger) PutMachine(m *argonv1.Machine) {
 }
 
 // DeleteMachine removes a machine.
-func (l *Ledger) DeleteMachine(m *argonv1.Machine) {
+func (l *Ledger) DeleteMachine(m *catalogv1.Machine) {
 	l.releaseMachine(l.st.Machines.Get(m.GetMeta().GetId()))
 	l.st.Machines.Delete(m.GetMeta().GetId())
 }
 
-func (l *Ledger) releaseMachine(m *argonv1.Machine) {
+func (l *Ledger) releaseMachine(m *catalogv1.Machine) {
 	if m.GetAssignment().GetServerId() != "" {
 		clear(l.refused)
 	}
@@ -115,44 +116,44 @@ func (l *Ledger) releaseMachine(m *argonv1.Machine) {
 	l.count(m, -1)
 }
 
-func (l *Ledger) touchMachine(m *argonv1.Machine) {
+func (l *Ledger) touchMachine(m *catalogv1.Machine) {
 	l.touch(m.GetAssignment().GetServerId(), partCompute)
 	l.touch(m.GetAssignment().GetMigration().GetToServerId(), partCompute)
 }
 
 // PutVolume adds or replaces a volume.
-func (l *Ledger) PutVolume(v *argonv1.Volume) {
+func (l *Ledger) PutVolume(v *catalogv1.Volume) {
 	l.touchVolume(l.st.Volumes.Get(v.GetMeta().GetId()))
 	l.touchVolume(v)
 	l.st.Volumes.Put(v.GetMeta().GetId(), v)
 }
 
 // DeleteVolume removes a volume.
-func (l *Ledger) DeleteVolume(v *argonv1.Volume) {
+func (l *Ledger) DeleteVolume(v *catalogv1.Volume) {
 	l.touchVolume(v)
 	l.st.Volumes.Delete(v.GetMeta().GetId())
 }
 
-func (l *Ledger) touchVolume(v *argonv1.Volume) {
+func (l *Ledger) touchVolume(v *catalogv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		l.touch(r.GetServerId(), partStorage)
 	}
 }
 
 // PutImage adds or replaces an image.
-func (l *Ledger) PutImage(i *argonv1.Image) {
+func (l *Ledger) PutImage(i *catalogv1.Image) {
 	l.touchImage(l.st.Images.Get(i.GetMeta().GetId()))
 	l.touchImage(i)
 	l.st.Images.Put(i.GetMeta().GetId(), i)
 }
 
 // DeleteImage removes an image.
-func (l *Ledger) DeleteImage(i *argonv1.Image) {
+func (l *Ledger) DeleteImage(i *catalogv1.Image) {
 	l.touchImage(i)
 	l.st.Images.Delete(i.GetMeta().GetId())
 }
 
-func (l *Ledger) touchImage(i *argonv1.Image) {
+func (l *Ledger) touchImage(i *catalogv1.Image) {
 	for _, c := range i.GetCopies() {
 		l.touch(c.GetServerId(), partStorage)
 	}

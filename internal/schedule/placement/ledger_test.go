@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -27,7 +28,7 @@ func TestLedgerMatchesRebuild(t *testing.T) {
 			size := rapid.Uint64Range(1, 5).Draw(t, "size") * gib
 			switch rapid.IntRange(0, 7).Draw(t, "change") {
 			case 0:
-				m := &argonv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{MemoryBytes: size, Cpus: 1}, Assignment: &argonv1.Assignment{ServerId: server.Draw(t, "on")}}
+				m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: id, Name: id}, Spec: &argonv1.MachineSpec{MemoryBytes: size, Cpus: 1}, Assignment: &catalogv1.Assignment{ServerId: server.Draw(t, "on")}}
 				if to := server.Draw(t, "to"); to != "" {
 					m.Assignment.Migration = &argonv1.Migration{ToServerId: to}
 				}
@@ -35,7 +36,7 @@ func TestLedgerMatchesRebuild(t *testing.T) {
 			case 1:
 				l.DeleteMachine(l.st.Machines.Get(id))
 			case 2:
-				v := &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Epoch: 1}
+				v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Epoch: 1}
 				for i, s := range names {
 					if rapid.Bool().Draw(t, "replica") {
 						v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i), ServerId: s, State: argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC})
@@ -45,7 +46,7 @@ func TestLedgerMatchesRebuild(t *testing.T) {
 			case 3:
 				l.DeleteVolume(l.st.Volumes.Get(id))
 			case 4:
-				l.PutImage(&argonv1.Image{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Copies: []*argonv1.ImageCopy{{ServerId: server.Draw(t, "copy")}}})
+				l.PutImage(&catalogv1.Image{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Copies: []*argonv1.ImageCopy{{ServerId: server.Draw(t, "copy")}}})
 			case 5:
 				l.DeleteImage(l.st.Images.Get(id))
 			case 6: // the changes are discarded, and a server gains or loses its lease
@@ -81,7 +82,7 @@ func BenchmarkPlace(b *testing.B) {
 				if err != nil {
 					b.Fatal(err)
 				}
-				m := &argonv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(n)}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * mib}, Assignment: &argonv1.Assignment{ServerId: id}}
+				m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: fmt.Sprint(n)}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * mib}, Assignment: &catalogv1.Assignment{ServerId: id}}
 				if app != "" {
 					m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: app}
 				}

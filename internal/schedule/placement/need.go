@@ -1,6 +1,7 @@
 package placement
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -31,7 +32,7 @@ func (n Need) MemoryOn(s *argonv1.Server) uint64 {
 const instanceOverhead = 16 << 20
 
 // NeedOf returns the resources reserved for a machine.
-func NeedOf(m *argonv1.Machine) Need {
+func NeedOf(m *catalogv1.Machine) Need {
 	s := m.GetSpec()
 	if record.IsContainer(m) {
 		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: instanceOverhead, EmulatedBytes: instanceOverhead}

@@ -11,6 +11,7 @@ package placement
 import (
 	"cmp"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -49,7 +50,7 @@ const (
 
 // cephMemory returns the memory that is allocated to a store's daemons on a server. It is at most half
 // of the server's memory, so that a small server can still run workloads.
-func cephMemory(store *argonv1.Store, s *argonv1.Server) uint64 {
+func cephMemory(store *catalogv1.Store, s *argonv1.Server) uint64 {
 	id := s.GetMeta().GetId()
 	memory := uint64(len(cephrecord.OSDsOn(store, id))) * osdMemory
 	if cephrecord.MonitorOn(store, id) != nil {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -41,17 +42,17 @@ func (f fixture) server(name, zone string) *argonv1.Server {
 	return s
 }
 
-func (f fixture) machine(name, server string, memory uint64, cpus uint32, volumes ...string) *argonv1.Machine {
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &argonv1.Assignment{ServerId: server},
-		Spec: &argonv1.MachineSpec{MemoryBytes: memory, Cpus: cpus, VolumeIds: volumes}, Run: &argonv1.MachineRun{}, Status: &argonv1.MachineStatus{},
+func (f fixture) machine(name, server string, memory uint64, cpus uint32, volumes ...string) *catalogv1.Machine {
+	m := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &catalogv1.Assignment{ServerId: server},
+		Spec: &argonv1.MachineSpec{MemoryBytes: memory, Cpus: cpus, VolumeIds: volumes}, Run: &catalogv1.MachineRun{}, Status: &catalogv1.MachineStatus{},
 	}
 	f.Machines.Put(name, m)
 	return m
 }
 
-func (f fixture) volume(name string, size uint64, inSync ...string) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size}
+func (f fixture) volume(name string, size uint64, inSync ...string) *catalogv1.Volume {
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: size}
 	for i, s := range inSync {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{
 			Id: uint32(i + 1), ServerId: s, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC,
@@ -71,7 +72,7 @@ func TestAllocated(t *testing.T) {
 	f.machine("m4", "", 7*gib, 1)
 	f.volume("v1", 10*gib, "a", "b")
 	f.volume("v2", 5*gib, "a").Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_REMOVING
-	f.Images.Put("i", &argonv1.Image{SizeBytes: 3 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a"}}})
+	f.Images.Put("i", &catalogv1.Image{SizeBytes: 3 * gib, Copies: []*argonv1.ImageCopy{{ServerId: "a"}}})
 
 	got := Allocated(f.now(), "a")
 	// Allocated memory includes each machine's overhead.
@@ -93,7 +94,7 @@ func TestAllocated(t *testing.T) {
 }
 
 // demandOf returns the demand of a test machine.
-func (f fixture) demandOf(m *argonv1.Machine) Demand {
+func (f fixture) demandOf(m *catalogv1.Machine) Demand {
 	held := m
 	if now := f.Machines.Get(m.GetMeta().GetId()); now != nil {
 		held = now
@@ -107,75 +108,75 @@ func (f fixture) demandOf(m *argonv1.Machine) Demand {
 func TestPlace(t *testing.T) {
 	tests := []struct {
 		name    string
-		cluster func(f fixture) *argonv1.Machine
+		cluster func(f fixture) *catalogv1.Machine
 		want    string
 		err     string
 	}{
 		{
 			name: "least loaded",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.machine("m", "a", gib, 1)
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
 			},
 			want: "b",
 		},
 		{
 			name: "first by name when equal",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("b", "")
 				f.server("a", "")
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
 			},
 			want: "a",
 		},
 		{
 			name: "volume locality outranks load",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.machine("m", "b", gib, 1)
 				f.volume("v", gib, "b")
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v"}}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v"}}}
 			},
 			want: "b",
 		},
 		{
 			name: "out-of-sync replica is ignored",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.volume("v", gib, "b").Replicas[0].State = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v"}}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v"}}}
 			},
 			want: "a",
 		},
 		{
 			name: "most volume data",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.volume("v1", 2*gib, "a")
 				f.volume("v2", 3*gib, "b")
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v1", "v2"}}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: []string{"v1", "v2"}}}
 			},
 			want: "b",
 		},
 		{
 			name: "skips witnesses and servers without a lease",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "").Witness = true
 				f.server("b", "")
 				f.server("c", "")
 				f.Leases.Delete("b")
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1}}
 			},
 			want: "c",
 		},
 		{
 			name: "own allocation counts as free",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				return f.machine("m", "a", 18*gib, 40)
 			},
@@ -183,102 +184,102 @@ func TestPlace(t *testing.T) {
 		},
 		{
 			name: "kvm only",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "").Acceleration = argonv1.Acceleration_ACCELERATION_KVM
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, Acceleration: argonv1.Acceleration_ACCELERATION_KVM}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, Acceleration: argonv1.Acceleration_ACCELERATION_KVM}}
 			},
 			want: "b",
 		},
 		{
 			name: "kvm nowhere",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, Acceleration: argonv1.Acceleration_ACCELERATION_KVM}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, Acceleration: argonv1.Acceleration_ACCELERATION_KVM}}
 			},
 			err: "no available server has KVM",
 		},
 		{
 			name:    "nobody",
-			cluster: func(fixture) *argonv1.Machine { return &argonv1.Machine{} },
+			cluster: func(fixture) *catalogv1.Machine { return &catalogv1.Machine{} },
 			err:     "no server is available to run machines",
 		},
 		{
 			name: "memory",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.machine("m", "a", 6*gib, 1)
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 64 * gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 64 * gib, Cpus: 1}}
 			},
 			err: "no server has 65 GiB of memory free (64 GiB plus overhead); the most is 18 GiB on server b",
 		},
 		{
 			name: "CPUs",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.machine("m", "a", gib, 30)
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
 			},
 			err: "no server has 11 CPUs free; the most is 10 on server a (CPU overcommit ratio 4)",
 		},
 		{
 			name: "higher CPU overcommit",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.machine("m", "a", gib, 50)
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{CpuOvercommit: 6}}
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 11}}
 			},
 			err: "no server has 11 CPUs free; the most is 10 on server a (CPU overcommit ratio 6)",
 		},
 		{
 			name: "memory overcommit",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "").Capacity.MemoryBytes = 100 * gib
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
 				f.machine("other", "a", 90*gib, 1)
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
 			},
 			err: "no server has 92 GiB of memory free (90 GiB plus overhead); the most is 55 GiB on server a",
 		},
 		{
 			name: "huge pages are not overcommitted",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				s := f.server("a", "")
 				s.Capacity.MemoryBytes = 100 * gib
 				s.Inventory = &argonv1.HostInventory{HugePages: []*argonv1.HugePages{{PageBytes: gib, TotalBytes: 40 * gib}}}
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 90 * gib, Cpus: 1}}
 			},
 			err: "no server has 92 GiB of memory free (90 GiB plus overhead); the most is 87 GiB on server a",
 		},
 		{
 			name: "one machine cannot overcommit",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "").Capacity.MemoryBytes = 100 * gib
 				f.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{MemoryOvercommitPercent: 150}}
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 120 * gib, Cpus: 1}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 120 * gib, Cpus: 1}}
 			},
 			err: "no server has 122 GiB of memory free (120 GiB plus overhead); the most is 98 GiB on server a",
 		},
 		{
 			name: "request exceeds the current allocation",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				m := f.machine("m", "a", gib, 1)
-				return &argonv1.Machine{Meta: m.GetMeta(), Assignment: &argonv1.Assignment{ServerId: "a"}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * gib, Cpus: 1}}
+				return &catalogv1.Machine{Meta: m.GetMeta(), Assignment: &catalogv1.Assignment{ServerId: "a"}, Spec: &argonv1.MachineSpec{MemoryBytes: 100 * gib, Cpus: 1}}
 			},
 			err: "no server has 102 GiB of memory free (100 GiB plus overhead); the most is 18 GiB on server a",
 		},
 		{
 			name: "memory and CPUs free on different servers",
-			cluster: func(f fixture) *argonv1.Machine {
+			cluster: func(f fixture) *catalogv1.Machine {
 				f.server("a", "")
 				f.server("b", "")
 				f.machine("m1", "a", 17*gib, 1)
 				f.machine("m2", "b", gib, 39)
-				return &argonv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 4 * gib, Cpus: 4}}
+				return &catalogv1.Machine{Spec: &argonv1.MachineSpec{MemoryBytes: 4 * gib, Cpus: 4}}
 			},
 			err: "no server has both 4.0 GiB of memory and 4 CPUs free",
 		},
@@ -345,10 +346,10 @@ func TestPlaceReplicas(t *testing.T) {
 				f.server("b", "x")
 				f.server("c", "x")
 				f.server("d", "y")
-				f.Images.Put("i", &argonv1.Image{SizeBytes: gib, Copies: []*argonv1.ImageCopy{
+				f.Images.Put("i", &catalogv1.Image{SizeBytes: gib, Copies: []*argonv1.ImageCopy{
 					{ServerId: "b", Ready: true}, {ServerId: "c", Ready: true}, {ServerId: "a"},
 				}})
-				return Replicas{Count: 2, NeedBytes: gib, Near: lineage.BaseServers(f.now(), &argonv1.Volume{Base: &argonv1.Base{ImageId: "i"}})}
+				return Replicas{Count: 2, NeedBytes: gib, Near: lineage.BaseServers(f.now(), &catalogv1.Volume{Base: &argonv1.Base{ImageId: "i"}})}
 			},
 			want: []string{"b", "d"},
 		},
@@ -584,7 +585,7 @@ func TestCephMemoryIsAllocated(t *testing.T) {
 		f.server(name, "")
 	}
 	before := f.now().Clone()
-	f.Stores.Put("big", &argonv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}, Deployment: &argonv1.CephDeployment{
+	f.Stores.Put("big", &catalogv1.Store{Meta: &argonv1.Meta{Id: "big", Name: "big"}, Deployment: &argonv1.CephDeployment{
 		Monitors: []*argonv1.CephMonitor{{ServerId: "monitor"}, {ServerId: "both"}},
 		Disks:    []*argonv1.CephDisk{{ServerId: "both"}, {ServerId: "many"}, {ServerId: "many"}, {ServerId: "many"}},
 	}})

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
@@ -40,7 +41,7 @@ func (p *memoryPools) of(domain bool) *uint64 {
 }
 
 // isDomain reports whether a workload runs, or is about to run, on the server as a Xen domain.
-func isDomain(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
+func isDomain(st *catalog.State, m *catalogv1.Machine, s *argonv1.Server) bool {
 	if status := m.GetStatus(); record.GuestIn(status.GetState()) && status.GetEpoch() == m.GetAssignment().GetEpoch() {
 		return status.GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
 	}
@@ -48,7 +49,7 @@ func isDomain(st *catalog.State, m *argonv1.Machine, s *argonv1.Server) bool {
 }
 
 // HasFloppy reports whether a floppy disk is inserted, which only QEMU's PC supports.
-func HasFloppy(st *catalog.State, m *argonv1.Machine) bool {
+func HasFloppy(st *catalog.State, m *catalogv1.Machine) bool {
 	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool {
 		return st.Volumes.Get(id).GetMedium() == argonv1.Medium_MEDIUM_FLOPPY
 	})

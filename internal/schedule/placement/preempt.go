@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -14,7 +14,7 @@ import (
 // returned list is empty, there is no such server.
 //
 // The cost is linear in the number of machines on suitable servers.
-func (l *Ledger) Preempt(d Demand, mayStop func(*argonv1.Machine) bool) (serverID string, others []*argonv1.Machine) {
+func (l *Ledger) Preempt(d Demand, mayStop func(*catalogv1.Machine) bool) (serverID string, others []*catalogv1.Machine) {
 	all := l.candidates()
 	must, only, err := d.conditions(l.st)
 	if err != nil {
@@ -47,15 +47,15 @@ func (a preemptionCost) compare(b preemptionCost) int {
 // selectVictims returns the machines that must stop for the workload to fit on a server, or nil if
 // preemption would not free enough.
 func (l *Ledger) selectVictims(
-	t *chooser, c *candidate, mayStop func(*argonv1.Machine) bool,
-) (stopped []*argonv1.Machine, cost preemptionCost) {
-	var there []*argonv1.Machine
+	t *chooser, c *candidate, mayStop func(*catalogv1.Machine) bool,
+) (stopped []*catalogv1.Machine, cost preemptionCost) {
+	var there []*catalogv1.Machine
 	for m := range l.st.MachinesOn(c.id()) {
 		if m.GetAssignment().GetServerId() == c.id() && mayStop(m) && (!c.xen || isDomain(l.st, m, c.server) == t.usesXen(c)) {
 			there = append(there, m)
 		}
 	}
-	slices.SortStableFunc(there, func(a, b *argonv1.Machine) int {
+	slices.SortStableFunc(there, func(a, b *catalogv1.Machine) int {
 		return cmp.Or(cmp.Compare(record.Priority(a), record.Priority(b)),
 			cmp.Compare(b.GetSpec().GetMemoryBytes(), a.GetSpec().GetMemoryBytes()))
 	})

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -38,7 +39,7 @@ func TestMachinesNeverExceedCapacity(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawCluster(t)
 		for i := range rapid.IntRange(0, 12).Draw(t, "machines") {
-			m := &argonv1.Machine{
+			m := &catalogv1.Machine{
 				Meta: &argonv1.Meta{Id: fmt.Sprintf("m%d", i), Name: fmt.Sprintf("m%d", i)},
 				Spec: &argonv1.MachineSpec{
 					Cpus:        rapid.Uint32Range(1, 9).Draw(t, "vcpus"),
@@ -58,7 +59,7 @@ func TestMachinesNeverExceedCapacity(t *testing.T) {
 				}
 				continue
 			}
-			m.Assignment = &argonv1.Assignment{ServerId: id}
+			m.Assignment = &catalogv1.Assignment{ServerId: id}
 			f.Machines.Put(m.GetMeta().GetId(), m)
 		}
 		for id, s := range f.Servers.All() {

@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -49,7 +50,7 @@ type Replicas struct {
 // AdditionalReplicas returns a request for more replicas of a volume. If a replica must move off
 // its disk, the request prefers another disk of the same server, so that the data stays local to
 // the machine that uses it.
-func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replicas {
+func AdditionalReplicas(st *catalog.State, v *catalogv1.Volume, count int) Replicas {
 	want := Replicas{
 		Count: count, NeedBytes: CopyBytes(st, v), SizeBytes: max(v.GetSizeBytes(), v.GetDesiredSizeBytes()),
 		Near: lineage.BaseServers(st, v), Coming: lineage.PendingBaseServers(st, v), Storage: v.GetStorage(),
@@ -66,7 +67,7 @@ func AdditionalReplicas(st *catalog.State, v *argonv1.Volume, count int) Replica
 
 // ReplacementReplica returns a request for a replica that replaces the volume's replica on the
 // given server.
-func ReplacementReplica(st *catalog.State, v *argonv1.Volume, from string) Replicas {
+func ReplacementReplica(st *catalog.State, v *catalogv1.Volume, from string) Replicas {
 	want := AdditionalReplicas(st, v, 1)
 	want.Never = record.ReplicaServers(v)
 	for _, id := range want.Never {

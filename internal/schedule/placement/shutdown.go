@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -116,7 +116,7 @@ func (c shutdownCheck) quorumAdvice(voters []string) string {
 	return "start, activate or remove server " + strings.Join(missing, ", ")
 }
 
-func (c shutdownCheck) volume(v *argonv1.Volume) []ShutdownRisk {
+func (c shutdownCheck) volume(v *catalogv1.Volume) []ShutdownRisk {
 	if v.GetRemoving() || !driver.Of(v).Replication {
 		return nil
 	}
@@ -143,7 +143,7 @@ func (c shutdownCheck) volume(v *argonv1.Volume) []ShutdownRisk {
 	return []ShutdownRisk{{Text: text, Temporary: resyncing != "", Data: true}}
 }
 
-func (c shutdownCheck) image(i *argonv1.Image) []ShutdownRisk {
+func (c shutdownCheck) image(i *catalogv1.Image) []ShutdownRisk {
 	here, fetching := false, false
 	for _, one := range i.GetCopies() {
 		switch {

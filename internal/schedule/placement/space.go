@@ -1,6 +1,7 @@
 package placement
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -18,7 +19,7 @@ func Reserve(diskBytes uint64) uint64 { return min(diskBytes/20, 32<<30) }
 // CopyBytes estimates the disk space that a new replica of a volume uses after a full copy. The
 // estimate is the space used by the largest in-sync replica. It includes that replica's snapshots
 // (docs/decisions/0013) and the data that the replica reads from its base.
-func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
+func CopyBytes(st *catalog.State, v *catalogv1.Volume) uint64 {
 	if r := v.GetRestore(); r != nil {
 		return r.GetBlob().GetDataBytes()
 	}
@@ -43,7 +44,7 @@ func CopyBytes(st *catalog.State, v *argonv1.Volume) uint64 {
 }
 
 // ReplicaUsage returns a replica's measured usage, or nil if it has not been measured.
-func ReplicaUsage(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) *argonv1.ReplicaUsage {
+func ReplicaUsage(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) *argonv1.ReplicaUsage {
 	for _, u := range st.Usage.Get(r.GetServerId()).GetReplicas() {
 		if u.GetVolumeId() == v.GetMeta().GetId() && u.GetReplicaId() == r.GetId() {
 			return u
@@ -69,7 +70,7 @@ func incomingBytes(st *catalog.State, serverID string) uint64 {
 }
 
 // remainingCopyBytes returns the bytes that remain to be copied to a replica.
-func remainingCopyBytes(st *catalog.State, v *argonv1.Volume, r *argonv1.Replica) uint64 {
+func remainingCopyBytes(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) uint64 {
 	if record.InSync(r) && v.GetRestore() == nil || record.BeingRemoved(r) {
 		return 0
 	}

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -14,9 +15,9 @@ import (
 // Stranded lists the volumes whose replicas must leave a disk but cannot be placed elsewhere. It
 // first simulates the moves of replicas that are leaving other disks, and then checks that this
 // disk's replicas all fit into the remaining space.
-func Stranded(st *catalog.State, serverID, disk string) (stuck []*argonv1.Volume) {
+func Stranded(st *catalog.State, serverID, disk string) (stuck []*catalogv1.Volume) {
 	trial := moveSimulation{NewLedger(st.Clone()), map[string]bool{}}
-	var here []*argonv1.Volume
+	var here []*catalogv1.Volume
 	for v := range st.Volumes.Values() {
 		leaving := slices.DeleteFunc(slices.Clone(v.GetReplicas()), func(r *argonv1.Replica) bool {
 			return record.BeingRemoved(r) || !record.Misplaced(st.Servers.Get(r.GetServerId()), v, r)
@@ -43,7 +44,7 @@ type moveSimulation struct {
 
 // move allocates space for another replica of a volume, and reports whether the replica was placed
 // or is not needed.
-func (t moveSimulation) move(v *argonv1.Volume) bool {
+func (t moveSimulation) move(v *catalogv1.Volume) bool {
 	if !driver.Of(v).Replication {
 		return false
 	}
@@ -58,7 +59,7 @@ func (t moveSimulation) move(v *argonv1.Volume) bool {
 	return len(found) > 0
 }
 
-func (t moveSimulation) fill(id string, v *argonv1.Volume, bytes uint64) {
+func (t moveSimulation) fill(id string, v *catalogv1.Volume, bytes uint64) {
 	if !t.cloned[id] {
 		t.cloned[id] = true
 		t.st.Servers.Put(id, proto.CloneOf(t.st.Servers.Get(id)))

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -29,7 +29,7 @@ func Touched(was, is *catalog.State, changes catalog.Changes) map[string]struct{
 
 // onlyGenerationChanged reports whether a volume's generation has advanced and nothing else has
 // changed. In an idle cluster, nearly all changes are of this kind.
-func onlyGenerationChanged(was, is *argonv1.Volume) bool {
+func onlyGenerationChanged(was, is *catalogv1.Volume) bool {
 	if was == nil || was.GetGeneration() >= is.GetGeneration() {
 		return false
 	}
@@ -76,7 +76,7 @@ func (t touched) addRef(st *catalog.State, r catalog.Ref) {
 	}
 }
 
-func (t touched) addReplicaServers(v *argonv1.Volume) {
+func (t touched) addReplicaServers(v *catalogv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		t[r.GetServerId()] = struct{}{}
 	}

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -16,7 +17,7 @@ import (
 // Assign assigns a workload to a server under a new epoch. Anything started under an earlier
 // assignment must no longer be running. Assign clears a pending restart request. It keeps a pending
 // move request, which is cleared only when the workload has started on the new server.
-func Assign(a *argonv1.Assignment, serverID string) {
+func Assign(a *catalogv1.Assignment, serverID string) {
 	if record.Restarting(a) {
 		a.Move = nil
 	}
@@ -24,7 +25,7 @@ func Assign(a *argonv1.Assignment, serverID string) {
 }
 
 // Unassign removes a stopped workload from its server.
-func Unassign(a *argonv1.Assignment) {
+func Unassign(a *catalogv1.Assignment) {
 	if a.GetServerId() != "" {
 		a.LastServerId = a.GetServerId()
 	}
@@ -32,12 +33,12 @@ func Unassign(a *argonv1.Assignment) {
 }
 
 // RequestMove requests that a workload stop on its server and start on another.
-func RequestMove(a *argonv1.Assignment, now time.Time) {
-	a.Move = &argonv1.Move{FromServerId: a.GetServerId(), Epoch: a.GetEpoch(), Since: timestamppb.New(now)}
+func RequestMove(a *catalogv1.Assignment, now time.Time) {
+	a.Move = &catalogv1.Move{FromServerId: a.GetServerId(), Epoch: a.GetEpoch(), Since: timestamppb.New(now)}
 }
 
 // RequestRestart requests that a workload stop and then start again on any server.
-func RequestRestart(a *argonv1.Assignment, now time.Time) {
+func RequestRestart(a *catalogv1.Assignment, now time.Time) {
 	RequestMove(a, now)
 	a.Move.Restart = true
 }
@@ -47,7 +48,7 @@ const DefaultMigrationTimeout = 10 * time.Minute
 
 // RequestMigration requests the live migration of a workload to a server. id must be a new, unique
 // ID.
-func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Time, limit time.Duration) {
+func RequestMigration(a *catalogv1.Assignment, id, toServerID string, now time.Time, limit time.Duration) {
 	a.LastEpoch = record.NextEpoch(a)
 	a.Migration = &argonv1.Migration{
 		Id: id, ToServerId: toServerID, Epoch: a.GetLastEpoch(),
@@ -59,7 +60,7 @@ func RequestMigration(a *argonv1.Assignment, id, toServerID string, now time.Tim
 // EndMigration aborts the pending migration, if any, and records the reason. The workload stays on
 // its source server, and the destination server is expected to discard its copy of the workload.
 // The second argument is the source server's record, or nil if that record no longer exists.
-func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, why string) {
+func EndMigration(a *catalogv1.Assignment, from *argonv1.Server, now time.Time, why string) {
 	order := a.GetMigration()
 	if order == nil {
 		return
@@ -73,7 +74,7 @@ func EndMigration(a *argonv1.Assignment, from *argonv1.Server, now time.Time, wh
 
 // FailedDrainMigration returns the failure report if an attempt to migrate the workload off the
 // drained server failed during the current drain. Otherwise it returns nil.
-func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argonv1.MigrationReport {
+func FailedDrainMigration(drained *argonv1.Server, a *catalogv1.Assignment) *argonv1.MigrationReport {
 	last := a.GetLastMigration()
 	if last.GetFailure() == "" || last.GetFromServerId() != drained.GetMeta().GetId() ||
 		!proto.Equal(last.GetDrainSince(), drained.GetDrain().GetSince()) {
@@ -84,6 +85,6 @@ func FailedDrainMigration(drained *argonv1.Server, a *argonv1.Assignment) *argon
 
 // DrainMigrationCanceled reports whether an operator canceled the workload's migration off the
 // drained server. In that case the workload should stay on that server.
-func DrainMigrationCanceled(drained *argonv1.Server, a *argonv1.Assignment) bool {
+func DrainMigrationCanceled(drained *argonv1.Server, a *catalogv1.Assignment) bool {
 	return FailedDrainMigration(drained, a).GetCancelled()
 }

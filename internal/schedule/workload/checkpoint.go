@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,7 +23,7 @@ import (
 
 // PendingCheckpoint returns the machine's checkpoint that is requested or in progress, or nil if
 // there is none. The machine cannot migrate in the meantime.
-func PendingCheckpoint(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoint {
+func PendingCheckpoint(st *catalog.State, m *catalogv1.Machine) *catalogv1.Checkpoint {
 	for _, c := range CheckpointsOf(st, m.GetMeta().GetId()) {
 		if record.BeingTaken(c) {
 			return c
@@ -34,7 +35,7 @@ func PendingCheckpoint(st *catalog.State, m *argonv1.Machine) *argonv1.Checkpoin
 // StorageOf returns the placement constraint for the volume that stores a machine's saved memory,
 // or nil if there is none. Memory contains data from the machine's disks, so the volume requires
 // the same server labels as those disks.
-func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
+func StorageOf(st *catalog.State, m *catalogv1.Machine) *argonv1.Storage {
 	labels := map[string]string{}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		maps.Copy(labels, st.Volumes.Get(id).GetStorage().GetServerLabels())
@@ -46,7 +47,7 @@ func StorageOf(st *catalog.State, m *argonv1.Machine) *argonv1.Storage {
 }
 
 // MemoryVolumeBytes returns the size of the largest possible memory image of a machine, in whole MiB.
-func MemoryVolumeBytes(m *argonv1.Machine) uint64 {
+func MemoryVolumeBytes(m *catalogv1.Machine) uint64 {
 	memory := m.GetSpec().GetMemoryBytes()
 	return (memory + checkpoint.Overhead(memory) + 1<<20 - 1) &^ (1<<20 - 1)
 }
@@ -54,13 +55,13 @@ func MemoryVolumeBytes(m *argonv1.Machine) uint64 {
 // MemoryVolume returns the record of the volume that holds a checkpoint's memory. The volume is
 // thin, sized for the largest possible memory image, and has as many replicas as the machine's
 // disks, or is in their Ceph store. It returns an error if no server has capacity for it.
-func MemoryVolume(st *catalog.State, m *argonv1.Machine, checkpointID, volumeID string, now time.Time) (*argonv1.Volume, error) {
+func MemoryVolume(st *catalog.State, m *catalogv1.Machine, checkpointID, volumeID string, now time.Time) (*catalogv1.Volume, error) {
 	replicas := uint32(1)
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		replicas = max(replicas, st.Volumes.Get(id).GetDesiredReplicas())
 	}
 	size := MemoryVolumeBytes(m)
-	v := &argonv1.Volume{
+	v := &catalogv1.Volume{
 		Meta:      &argonv1.Meta{Id: volumeID, Project: m.GetMeta().GetProject(), Name: "memory-" + strings.ToLower(checkpointID)},
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
@@ -89,8 +90,8 @@ type CheckpointIDs struct{ Checkpoint, Memory string }
 // NewCheckpoint returns the records for a requested checkpoint and its memory volume. An empty name
 // defaults to the machine's name with a timestamp.
 func NewCheckpoint(
-	st *catalog.State, m *argonv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time,
-) (*argonv1.Checkpoint, *argonv1.Volume, error) {
+	st *catalog.State, m *catalogv1.Machine, name string, purpose argonv1.CheckpointPurpose, ids CheckpointIDs, now time.Time,
+) (*catalogv1.Checkpoint, *catalogv1.Volume, error) {
 	if purpose != argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 		for _, id := range m.GetSpec().GetVolumeIds() {
 			if v := st.Volumes.Get(id); !driver.Of(v).Snapshots {
@@ -108,7 +109,7 @@ func NewCheckpoint(
 		return nil, nil, err
 	}
 	name = cmp.Or(name, defaultCheckpointName(st, m, now))
-	return &argonv1.Checkpoint{
+	return &catalogv1.Checkpoint{
 		Meta:      &argonv1.Meta{Id: ids.Checkpoint, Project: m.GetMeta().GetProject(), Name: name, Created: timestamppb.New(now)},
 		MachineId: m.GetMeta().GetId(), State: argonv1.CheckpointState_CHECKPOINT_STATE_REQUESTED, Purpose: purpose,
 		MemoryVolumeId: ids.Memory,
@@ -116,14 +117,14 @@ func NewCheckpoint(
 }
 
 // defaultCheckpointName returns an unused name that consists of the machine's name and the time.
-func defaultCheckpointName(st *catalog.State, m *argonv1.Machine, now time.Time) string {
+func defaultCheckpointName(st *catalog.State, m *catalogv1.Machine, now time.Time) string {
 	name := record.WithSuffix(m.GetMeta().GetName(), now.UTC().Format("20060102-150405"))
 	return catalog.FreeName(&st.Checkpoints, m.GetMeta().GetProject(), name)
 }
 
 // CheckpointsOf lists a machine's checkpoints, oldest first.
-func CheckpointsOf(st *catalog.State, machineID string) []*argonv1.Checkpoint {
-	return slices.SortedFunc(st.CheckpointsOf(machineID), func(a, b *argonv1.Checkpoint) int {
+func CheckpointsOf(st *catalog.State, machineID string) []*catalogv1.Checkpoint {
+	return slices.SortedFunc(st.CheckpointsOf(machineID), func(a, b *catalogv1.Checkpoint) int {
 		// Sort by the catalog revision at creation first. The order of IDs is less reliable,
 		// because it depends on the clocks of the servers that generated them.
 		return cmp.Or(cmp.Compare(a.GetMeta().GetCreatedRevision(), b.GetMeta().GetCreatedRevision()),
@@ -133,7 +134,7 @@ func CheckpointsOf(st *catalog.State, machineID string) []*argonv1.Checkpoint {
 
 // LastCheckpoint returns the newest checkpoint from which a machine can resume, or nil if there is
 // none.
-func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
+func LastCheckpoint(st *catalog.State, machineID string) *catalogv1.Checkpoint {
 	has := st.Machines.Get(machineID).GetSpec().GetVolumeIds()
 	for _, c := range slices.Backward(CheckpointsOf(st, machineID)) {
 		// The saved memory must not refer to a disk that the machine no longer has.
@@ -149,7 +150,7 @@ func LastCheckpoint(st *catalog.State, machineID string) *argonv1.Checkpoint {
 
 // Unusable returns a one-line reason why a checkpoint cannot be resumed, or "" if the catalog
 // records show no obstacle.
-func Unusable(st *catalog.State, c *argonv1.Checkpoint) string {
+func Unusable(st *catalog.State, c *catalogv1.Checkpoint) string {
 	if c.GetState() != argonv1.CheckpointState_CHECKPOINT_STATE_READY {
 		return "it is " + record.FormatEnum(c.GetState())
 	}

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -35,7 +36,7 @@ const (
 )
 
 // HoldOf returns the hold on a machine. A live or removed server causes none.
-func HoldOf(st *catalog.State, m *argonv1.Machine) Hold {
+func HoldOf(st *catalog.State, m *catalogv1.Machine) Hold {
 	hold := assignedHold(st, m)
 	if !hold.MayRun() && absent(st, m.GetAssignment().GetFormerServerId()) && unreachable(st, guestVolumes(st, m)) {
 		return HoldFormer
@@ -44,7 +45,7 @@ func HoldOf(st *catalog.State, m *argonv1.Machine) Hold {
 }
 
 // assignedHold returns the hold that a machine's assigned server causes.
-func assignedHold(st *catalog.State, m *argonv1.Machine) Hold {
+func assignedHold(st *catalog.State, m *catalogv1.Machine) Hold {
 	id := m.GetAssignment().GetServerId()
 	s := st.Servers.Get(id)
 	_, flagUnknown := st.Damaged[catalog.Ref{Kind: catalog.KindServer, ID: id}]
@@ -67,7 +68,7 @@ func assignedHold(st *catalog.State, m *argonv1.Machine) Hold {
 func (h Hold) MayRun() bool { return h != NoHold && h != HoldPaused }
 
 // ServerID returns the server for which m waits under the hold.
-func (h Hold) ServerID(m *argonv1.Machine) string {
+func (h Hold) ServerID(m *catalogv1.Machine) string {
 	if h == HoldFormer {
 		return m.GetAssignment().GetFormerServerId()
 	}
@@ -75,7 +76,7 @@ func (h Hold) ServerID(m *argonv1.Machine) string {
 }
 
 // Explain describes the hold on m as a sentence about its server.
-func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
+func (h Hold) Explain(st *catalog.State, m *catalogv1.Machine) string {
 	id := h.ServerID(m)
 	lost := fmt.Sprintf("server %s is lost", cmp.Or(st.Servers.Get(id).GetMeta().GetName(), id))
 	mayRun := fmt.Sprintf("%s and may still be running %s %s", lost, record.Noun(m), m.GetMeta().GetName())
@@ -94,8 +95,8 @@ func (h Hold) Explain(st *catalog.State, m *argonv1.Machine) string {
 
 // mayHavePromises reports whether a machine's guest has volumes attached on its server, and none of
 // them has an in-sync replica on a live server.
-func mayHavePromises(st *catalog.State, m *argonv1.Machine) bool {
-	return unreachable(st, slices.DeleteFunc(guestVolumes(st, m), func(v *argonv1.Volume) bool {
+func mayHavePromises(st *catalog.State, m *catalogv1.Machine) bool {
+	return unreachable(st, slices.DeleteFunc(guestVolumes(st, m), func(v *catalogv1.Volume) bool {
 		return v.GetAttachment().GetServerId() != m.GetAssignment().GetServerId()
 	}))
 }
@@ -103,12 +104,12 @@ func mayHavePromises(st *catalog.State, m *argonv1.Machine) bool {
 // PromisedServer returns the ID of a server without a lease on which a guest of m may be running on
 // its replicas' promises, or "" if there is none. Unless m has a hold, those promises end within one
 // lease TTL of the server's loss.
-func PromisedServer(st *catalog.State, m *argonv1.Machine) string {
+func PromisedServer(st *catalog.State, m *catalogv1.Machine) string {
 	a := m.GetAssignment()
 	if absent(st, a.GetFormerServerId()) {
 		return a.GetFormerServerId()
 	}
-	attached := func(v *argonv1.Volume) bool { return v.GetAttachment().GetServerId() == a.GetServerId() }
+	attached := func(v *catalogv1.Volume) bool { return v.GetAttachment().GetServerId() == a.GetServerId() }
 	if absent(st, a.GetServerId()) && slices.ContainsFunc(guestVolumes(st, m), attached) {
 		return a.GetServerId()
 	}
@@ -117,8 +118,8 @@ func PromisedServer(st *catalog.State, m *argonv1.Machine) string {
 
 // LeftOn yields the machines that are assigned to a server or are still failing over from it. The
 // cost is linear in the number of machines in the cluster.
-func LeftOn(st *catalog.State, serverID string) iter.Seq[*argonv1.Machine] {
-	return func(yield func(*argonv1.Machine) bool) {
+func LeftOn(st *catalog.State, serverID string) iter.Seq[*catalogv1.Machine] {
+	return func(yield func(*catalogv1.Machine) bool) {
 		for m := range st.Machines.Values() {
 			if a := m.GetAssignment(); (a.GetServerId() == serverID || a.GetFormerServerId() == serverID) && !yield(m) {
 				return
@@ -129,13 +130,13 @@ func LeftOn(st *catalog.State, serverID string) iter.Seq[*argonv1.Machine] {
 
 // KeepsVolume reports whether m's next guest uses a volume of its latest guest. Such a guest waits
 // for the former guest's promises when it takes the volume over.
-func KeepsVolume(st *catalog.State, m *argonv1.Machine) bool {
+func KeepsVolume(st *catalog.State, m *catalogv1.Machine) bool {
 	next := record.DesiredDisks(m)
-	return slices.ContainsFunc(guestVolumes(st, m), func(v *argonv1.Volume) bool { return slices.Contains(next, v.GetMeta().GetId()) })
+	return slices.ContainsFunc(guestVolumes(st, m), func(v *catalogv1.Volume) bool { return slices.Contains(next, v.GetMeta().GetId()) })
 }
 
 // guestVolumes returns the volumes of a machine's latest guest that have an in-sync replica.
-func guestVolumes(st *catalog.State, m *argonv1.Machine) (volumes []*argonv1.Volume) {
+func guestVolumes(st *catalog.State, m *catalogv1.Machine) (volumes []*catalogv1.Volume) {
 	add := func(id string) {
 		if v := st.Volumes.Get(id); record.AnyInSync(v) && !record.External(v) {
 			volumes = append(volumes, v)
@@ -159,15 +160,15 @@ func absent(st *catalog.State, serverID string) bool {
 }
 
 // unreachable reports whether there are volumes, and none has an in-sync replica on a live server.
-func unreachable(st *catalog.State, volumes []*argonv1.Volume) bool {
+func unreachable(st *catalog.State, volumes []*catalogv1.Volume) bool {
 	live := func(r *argonv1.Replica) bool { return record.InSync(r) && placement.Alive(st, r.GetServerId()) }
-	return len(volumes) > 0 && !slices.ContainsFunc(volumes, func(v *argonv1.Volume) bool {
+	return len(volumes) > 0 && !slices.ContainsFunc(volumes, func(v *catalogv1.Volume) bool {
 		return slices.ContainsFunc(v.GetReplicas(), live)
 	})
 }
 
 // HasLocalVolume reports whether a machine has a volume that only one server can attach. The
 // default failover policy of such a machine is to stay.
-func HasLocalVolume(st *catalog.State, m *argonv1.Machine) bool {
+func HasLocalVolume(st *catalog.State, m *catalogv1.Machine) bool {
 	return slices.ContainsFunc(m.GetSpec().GetVolumeIds(), func(id string) bool { return driver.Of(st.Volumes.Get(id)).Local })
 }

@@ -60,7 +60,7 @@ func derivedMAC(machineID string, place int) string {
 // FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
 // the same address, unless another machine has taken that address. It returns ipam.ErrExhausted if
 // no address is free.
-func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *argonv1.Machine) (netip.Addr, error) {
+func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *catalogv1.Machine) (netip.Addr, error) {
 	machineID := m.GetMeta().GetId()
 	taken := func(a netip.Addr) bool {
 		for other := range st.MachinesWithAddress(n.GetMeta().GetId(), a.String()) {
@@ -87,7 +87,7 @@ func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *arg
 
 // SharingAddress returns the machines whose NIC in a network lists exactly this address in allowed_ips.
 // Such an address is never assigned to a machine.
-func SharingAddress(st *catalog.State, networkID string, a netip.Addr) (list []*argonv1.Machine) {
+func SharingAddress(st *catalog.State, networkID string, a netip.Addr) (list []*catalogv1.Machine) {
 	for m := range st.MachinesWithExtraAddresses(networkID) {
 		if sharesAddress(m, networkID, a) {
 			list = append(list, m)
@@ -96,7 +96,7 @@ func SharingAddress(st *catalog.State, networkID string, a netip.Addr) (list []*
 	return list
 }
 
-func sharesAddress(m *argonv1.Machine, networkID string, a netip.Addr) bool {
+func sharesAddress(m *catalogv1.Machine, networkID string, a netip.Addr) bool {
 	return slices.ContainsFunc(m.GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
 		return nic.GetNetworkId() == networkID && slices.Contains(record.AllowedIPs(nic), netip.PrefixFrom(a, a.BitLen()))
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,7 +22,7 @@ import (
 // Demand returns a machine's requirements for the server on which it starts next. A machine that
 // resumes from a checkpoint needs the same acceleration (KVM or emulation) as when its memory was
 // saved. The resume request may also name a target server.
-func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
+func Demand(st *catalog.State, m *catalogv1.Machine) placement.Demand {
 	at := m.GetAssignment().GetServerId()
 	recorded := st.Machines.Get(m.GetMeta().GetId()) // m may be a proposed change to the record.
 	if recorded == nil {
@@ -70,12 +71,12 @@ func Demand(st *catalog.State, m *argonv1.Machine) placement.Demand {
 }
 
 // lacks reports whether a machine must be placed so that it does not use a host feature.
-func lacks(st *catalog.State, m *argonv1.Machine, feature argonv1.HostAccess) bool {
+func lacks(st *catalog.State, m *catalogv1.Machine, feature argonv1.HostAccess) bool {
 	return m.GetRestricted() && !record.HasHostAccess(st.ProjectByKey(m.GetMeta().GetProject()), feature)
 }
 
 // PlatformOf returns the hypervisors on which a machine can boot.
-func PlatformOf(st *catalog.State, m *argonv1.Machine) hardware.Platform {
+func PlatformOf(st *catalog.State, m *catalogv1.Machine) hardware.Platform {
 	if placement.HasFloppy(st, m) {
 		return hardware.Platform{}
 	}
@@ -85,7 +86,7 @@ func PlatformOf(st *catalog.State, m *argonv1.Machine) hardware.Platform {
 // requiredCPULevel returns the x86-64 microarchitecture level that a server must support if the
 // machine boots now. On a server with a lower level, the guest would have fewer CPU features than
 // the machine's record states. The guest's CPU would then change after a migration.
-func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
+func requiredCPULevel(st *catalog.State, m *catalogv1.Machine) argonv1.CpuLevel {
 	p := record.ConfiguredCPULevel(record.CPUSettings(m.GetSpec().GetModel(), st.Cluster.GetSettings()))
 	if p == argonv1.CpuLevel_CPU_LEVEL_HOST || record.IsContainer(m) || m.GetRun().GetResume() != nil ||
 		m.GetSpec().GetAcceleration() == argonv1.Acceleration_ACCELERATION_TCG {
@@ -95,7 +96,7 @@ func requiredCPULevel(st *catalog.State, m *argonv1.Machine) argonv1.CpuLevel {
 }
 
 // bridgedNetworks returns the bridged networks that a machine is attached to.
-func bridgedNetworks(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bridged) {
+func bridgedNetworks(st *catalog.State, m *catalogv1.Machine) (list []*argonv1.Bridged) {
 	for _, i := range m.GetSpec().GetNetworks() {
 		if lan := st.Networks.Get(i.GetNetworkId()).GetSpec().GetBridged(); lan != nil {
 			list = append(list, lan)
@@ -105,7 +106,7 @@ func bridgedNetworks(st *catalog.State, m *argonv1.Machine) (list []*argonv1.Bri
 }
 
 // floatingIPBridges returns the bridges through which floating IPs reach a machine.
-func floatingIPBridges(st *catalog.State, m *argonv1.Machine) (names []string) {
+func floatingIPBridges(st *catalog.State, m *catalogv1.Machine) (names []string) {
 	for a := range st.FloatingIPsOf(m.GetMeta().GetId()) {
 		names = append(names, st.Networks.Get(a.GetSpec().GetNetworkId()).GetSpec().GetBridged().GetBridge())
 	}
@@ -113,7 +114,7 @@ func floatingIPBridges(st *catalog.State, m *argonv1.Machine) (names []string) {
 }
 
 // Place chooses the server on which a machine should start next.
-func Place(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error) {
+func Place(l *placement.Ledger, m *catalogv1.Machine) (serverID string, err error) {
 	serverID, err = l.Place(Demand(l.State(), m))
 	if errors.Is(err, placement.ErrNoKVM) && m.GetSpec().GetModel().GetCpuType() != "" {
 		err = fmt.Errorf("%w, which a machine with a CPU type requires", err)
@@ -125,7 +126,7 @@ func Place(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error)
 
 // PlaceElsewhere chooses the migration target for a running machine. It is like Place, but
 // considers only other servers that support the machine's current acceleration.
-func PlaceElsewhere(l *placement.Ledger, m *argonv1.Machine) (serverID string, err error) {
+func PlaceElsewhere(l *placement.Ledger, m *catalogv1.Machine) (serverID string, err error) {
 	if serverID, err = l.Place(ElsewhereDemand(l.State(), m)); err != nil {
 		return "", fmt.Errorf("no migration target: %w", err)
 	}
@@ -133,7 +134,7 @@ func PlaceElsewhere(l *placement.Ledger, m *argonv1.Machine) (serverID string, e
 }
 
 // ElsewhereDemand returns a running machine's requirements for a migration target.
-func ElsewhereDemand(st *catalog.State, m *argonv1.Machine) placement.Demand {
+func ElsewhereDemand(st *catalog.State, m *catalogv1.Machine) placement.Demand {
 	moved := m
 	if as := m.GetStatus().GetAcceleration(); m.GetSpec().GetAcceleration() != as {
 		moved = proto.CloneOf(m)
@@ -155,7 +156,7 @@ var ErrNoComputeRole = errors.New("the server runs no machines, because it lacks
 
 // CanReceive returns a one-line error that explains why a running machine cannot migrate to a
 // server, or nil if it can.
-func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
+func CanReceive(st *catalog.State, m *catalogv1.Machine, serverID string) error {
 	away := placement.CheckVolumeAccess(st, m.GetSpec().GetVolumeIds(), serverID) // This includes volumes that are about to be hot-plugged.
 	m = record.AsStarted(m)                                                       // The destination guest must have identical hardware.
 	s, need := st.Servers.Get(serverID), placement.NeedOf(m)
@@ -207,7 +208,7 @@ func CanReceive(st *catalog.State, m *argonv1.Machine, serverID string) error {
 }
 
 // CheckServerLabels returns an error if a server lacks a label that a machine requires.
-func CheckServerLabels(m *argonv1.Machine, s *argonv1.Server) error {
+func CheckServerLabels(m *catalogv1.Machine, s *argonv1.Server) error {
 	wanted := m.GetSpec().GetServerLabels()
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
 		if value, ok := s.GetMeta().GetLabels()[key]; !ok || value != wanted[key] {
@@ -219,12 +220,12 @@ func CheckServerLabels(m *argonv1.Machine, s *argonv1.Server) error {
 
 // CanSend reports whether a machine's guest is in a state in which it can be live-migrated. A Xen
 // guest must run, because it takes part in its own migration.
-func CanSend(m *argonv1.Machine) bool {
+func CanSend(m *catalogv1.Machine) bool {
 	return record.Running(m) || record.PausedByRequest(m) && m.GetStatus().GetAcceleration() != argonv1.Acceleration_ACCELERATION_XEN
 }
 
 // Reassign moves a machine and its devices to another server in a ledger, for what-if placement.
-func Reassign(l *placement.Ledger, m *argonv1.Machine, serverID string) {
+func Reassign(l *placement.Ledger, m *catalogv1.Machine, serverID string) {
 	next, st := proto.CloneOf(m), l.State()
 	next.Assignment.ServerId, next.Assignment.Devices = serverID, placement.AllocateDevices(st, m, st.Servers.Get(serverID))
 	l.PutMachine(next)

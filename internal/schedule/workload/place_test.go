@@ -30,16 +30,16 @@ func newFixture(servers ...string) fixture {
 }
 
 func (f fixture) local(name, server string) {
-	f.Volumes.Put(name, &argonv1.Volume{
+	f.Volumes.Put(name, &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: gib, Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: server, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	})
 }
 
-func (f fixture) machine(name, server string, volumes ...string) *argonv1.Machine {
-	m := &argonv1.Machine{
-		Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &argonv1.Assignment{ServerId: server},
-		Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: volumes}, Run: &argonv1.MachineRun{}, Status: &argonv1.MachineStatus{},
+func (f fixture) machine(name, server string, volumes ...string) *catalogv1.Machine {
+	m := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &catalogv1.Assignment{ServerId: server},
+		Spec: &argonv1.MachineSpec{MemoryBytes: gib, Cpus: 1, VolumeIds: volumes}, Run: &catalogv1.MachineRun{}, Status: &catalogv1.MachineStatus{},
 	}
 	f.Machines.Put(name, m)
 	return m
@@ -125,7 +125,7 @@ func TestPlaceToResume(t *testing.T) {
 	for _, name := range []string{"b", "c"} {
 		f.Servers.Get(name).Acceleration = argonv1.Acceleration_ACCELERATION_KVM
 	}
-	f.Checkpoints.Put("k", &argonv1.Checkpoint{Platform: &argonv1.Platform{Acceleration: argonv1.Acceleration_ACCELERATION_KVM}})
+	f.Checkpoints.Put("k", &catalogv1.Checkpoint{Platform: &argonv1.Platform{Acceleration: argonv1.Acceleration_ACCELERATION_KVM}})
 	m := f.machine("m", "")
 	m.Run.StartOn = "a"
 	place := func(want string) {

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -26,7 +27,7 @@ func mixedCluster() fixture {
 	return f
 }
 
-func (f fixture) machineWith(t *testing.T, name, server, spec string) *argonv1.Machine {
+func (f fixture) machineWith(t *testing.T, name, server, spec string) *catalogv1.Machine {
 	m, more := f.machine(name, server), &argonv1.MachineSpec{}
 	if err := prototext.Unmarshal([]byte(spec), more); err != nil {
 		t.Fatal(err)
@@ -36,7 +37,7 @@ func (f fixture) machineWith(t *testing.T, name, server, spec string) *argonv1.M
 }
 
 // preferences lists the servers on which a machine is placed as each of them fails in turn.
-func (f fixture) preferences(m *argonv1.Machine) (order string, last error) {
+func (f fixture) preferences(m *catalogv1.Machine) (order string, last error) {
 	for {
 		on, err := Place(f.ledger(), m)
 		if err != nil {
@@ -88,7 +89,7 @@ func TestMemoryStaysOnItsPlatform(t *testing.T) {
 	m.Assignment.ServerId, m.Status.Acceleration = "kvm", argonv1.Acceleration_ACCELERATION_TCG
 	refused(t, CanReceive(f.Relink(), m, "arm"), "cannot cross architectures")
 
-	f.Checkpoints.Put("c", &argonv1.Checkpoint{Platform: &argonv1.Platform{Acceleration: argonv1.Acceleration_ACCELERATION_XEN}})
+	f.Checkpoints.Put("c", &catalogv1.Checkpoint{Platform: &argonv1.Platform{Acceleration: argonv1.Acceleration_ACCELERATION_XEN}})
 	m.Assignment.ServerId, m.Run.Resume = "", &argonv1.Resume{CheckpointId: "c"}
 	if order, _ := f.preferences(m); order != "xen" {
 		t.Errorf("a checkpoint from Xen can be restored on %q", order)
@@ -98,7 +99,7 @@ func TestMemoryStaysOnItsPlatform(t *testing.T) {
 func TestAppsFollowTheirImage(t *testing.T) {
 	for want, architectures := range map[string][]argonv1.Architecture{"kvm xen": nil, "arm": {record.ARM64}, "arm kvm xen": {record.X86, record.ARM64}} {
 		f := mixedCluster()
-		f.Images.Put("i", &argonv1.Image{Architectures: architectures})
+		f.Images.Put("i", &catalogv1.Image{Architectures: architectures})
 		m := f.machineWith(t, "m", "", `container { image_id: "i" }`)
 		m.Kind, m.InstanceOf = record.KindContainer, &argonv1.InstanceOf{AppId: "app"}
 		if order, _ := f.preferences(m); order != want {
@@ -109,7 +110,7 @@ func TestAppsFollowTheirImage(t *testing.T) {
 
 func TestStartingMachineWithFloppyUsesDom0Memory(t *testing.T) {
 	f := mixedCluster()
-	f.Volumes.Put("floppy", &argonv1.Volume{Medium: argonv1.Medium_MEDIUM_FLOPPY})
+	f.Volumes.Put("floppy", &catalogv1.Volume{Medium: argonv1.Medium_MEDIUM_FLOPPY})
 	f.machineWith(t, "first", "xen", `memory_bytes: 2147483648 volume_ids: "floppy"`).Status = nil
 	domain := f.machineWith(t, "second", "", "model { hypervisor: HYPERVISOR_XEN } memory_bytes: 16106127360")
 	if _, err := Place(f.ledger(), domain); err != nil {

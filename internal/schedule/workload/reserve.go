@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -155,7 +156,7 @@ func (t *reserve) try(lost []string) verdict {
 		t.left = max(0, t.left-len(list)*demandEffort)
 		return verdictUnknown
 	}
-	slices.SortFunc(list, func(a, b *argonv1.Machine) int {
+	slices.SortFunc(list, func(a, b *catalogv1.Machine) int {
 		return cmp.Or(cmp.Compare(record.Priority(b), record.Priority(a)), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
 	})
 	l := t.ledger.Fork()
@@ -173,7 +174,7 @@ func (t *reserve) try(lost []string) verdict {
 
 // displaced returns the machines that need another server if the given servers are lost. It omits
 // low-priority machines and machines that cannot run on another server anyway.
-func displaced(st *catalog.State, lost []string) (list []*argonv1.Machine) {
+func displaced(st *catalog.State, lost []string) (list []*catalogv1.Machine) {
 	for _, id := range lost {
 		for m := range st.MachinesOn(id) {
 			tied := m.GetInstanceOf().GetServerId() != "" || HasLocalVolume(st, m)

@@ -7,11 +7,12 @@ import (
 
 	"pgregory.net/rapid"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
-func (f fixture) running(name, server string, memory uint64) *argonv1.Machine {
+func (f fixture) running(name, server string, memory uint64) *catalogv1.Machine {
 	m := f.machine(name, server)
 	m.Spec.MemoryBytes, m.Run.Desired = memory, argonv1.DesiredState_DESIRED_STATE_RUNNING
 	return m

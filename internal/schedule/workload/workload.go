@@ -9,6 +9,7 @@ package workload
 import (
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -34,7 +35,7 @@ const (
 type (
 	Workload struct {
 		Desired    Desired
-		Assignment *argonv1.Assignment
+		Assignment *catalogv1.Assignment
 		// Stopped is true if the workload has no server, or if its server reports that the workload
 		// is not running. Arrived is true if the workload has finished starting on its assigned
 		// server, or if that start is stuck.

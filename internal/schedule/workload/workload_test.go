@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -14,18 +15,18 @@ import (
 var noon = time.Date(2025, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func TestNext(t *testing.T) {
-	on := func(change ...func(*argonv1.Assignment)) *argonv1.Assignment {
-		a := &argonv1.Assignment{ServerId: "a", Epoch: 3}
+	on := func(change ...func(*catalogv1.Assignment)) *catalogv1.Assignment {
+		a := &catalogv1.Assignment{ServerId: "a", Epoch: 3}
 		for _, c := range change {
 			c(a)
 		}
 		return a
 	}
-	nowhere := &argonv1.Assignment{Epoch: 3}
-	moveRequested := func(a *argonv1.Assignment) { RequestMove(a, noon) }
-	restarted := func(a *argonv1.Assignment) { RequestRestart(a, noon) }
-	sent := func(a *argonv1.Assignment) { RequestMigration(a, "i", "b", noon, time.Minute) }
-	moved := func(a *argonv1.Assignment) { RequestMove(a, noon); Assign(a, "b") }
+	nowhere := &catalogv1.Assignment{Epoch: 3}
+	moveRequested := func(a *catalogv1.Assignment) { RequestMove(a, noon) }
+	restarted := func(a *catalogv1.Assignment) { RequestRestart(a, noon) }
+	sent := func(a *catalogv1.Assignment) { RequestMigration(a, "i", "b", noon, time.Minute) }
+	moved := func(a *catalogv1.Assignment) { RequestMove(a, noon); Assign(a, "b") }
 	lost, drained := Server{Lost: true}, Server{Drained: true}
 	for name, tt := range map[string]struct {
 		w    Workload
@@ -65,7 +66,7 @@ func TestNext(t *testing.T) {
 // A workload's epoch is never reused, because a failed migration may have left a guest with that
 // epoch on the destination server.
 func TestEpochsOnlyGrow(t *testing.T) {
-	a := &argonv1.Assignment{}
+	a := &catalogv1.Assignment{}
 	Assign(a, "a")
 	RequestMigration(a, "i", "b", noon, time.Minute)
 	sent := a.GetMigration().GetEpoch()
@@ -76,7 +77,7 @@ func TestEpochsOnlyGrow(t *testing.T) {
 }
 
 func TestRequestsAreCleared(t *testing.T) {
-	a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
+	a := &catalogv1.Assignment{ServerId: "a", Epoch: 1}
 	RequestRestart(a, noon)
 	if Assign(a, "a"); a.GetMove() != nil {
 		t.Errorf("restart is still pending after Assign: %v", a)
@@ -97,8 +98,8 @@ func TestRequestsAreCleared(t *testing.T) {
 // drains ignore it.
 func TestFailedDrainMigration(t *testing.T) {
 	drained := &argonv1.Server{Meta: &argonv1.Meta{Id: "a"}, Roles: record.AllRoles(), Drain: &argonv1.Drain{Since: timestamppb.New(noon)}}
-	end := func(cancelled bool) *argonv1.Assignment {
-		a := &argonv1.Assignment{ServerId: "a", Epoch: 1}
+	end := func(cancelled bool) *catalogv1.Assignment {
+		a := &catalogv1.Assignment{ServerId: "a", Epoch: 1}
 		RequestMigration(a, "i", "b", noon, time.Minute)
 		a.Migration.Cancel = cancelled
 		EndMigration(a, drained, noon.Add(time.Second), "because")

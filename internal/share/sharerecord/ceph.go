@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -21,7 +21,7 @@ const cephHostnamePrefix = "argon-instance-"
 
 // CephHostname returns the host name under which an app instance opens CephFS sessions. It changes with
 // every assignment.
-func CephHostname(m *argonv1.Machine) string {
+func CephHostname(m *catalogv1.Machine) string {
 	return fmt.Sprintf("%s%s-%d", cephHostnamePrefix, m.GetMeta().GetId(), m.GetAssignment().GetEpoch())
 }
 
@@ -32,7 +32,7 @@ func IsCephHostname(name string) bool { return strings.HasPrefix(name, cephHostn
 type Needs struct{ NFSServer, NFSClient, CephGateway, CephClient bool }
 
 // NeedsOf returns what a workload needs. A machine needs nothing, because its guest is the client.
-func NeedsOf(st *catalog.State, m *argonv1.Machine) (n Needs) {
+func NeedsOf(st *catalog.State, m *catalogv1.Machine) (n Needs) {
 	if m.GetInstanceOf() == nil {
 		return n
 	}

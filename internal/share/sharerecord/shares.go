@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
@@ -21,7 +22,7 @@ import (
 func VolumeName(name string) string { return "share-" + name }
 
 // Named returns the app record of the named share, or nil if there is no such share.
-func Named(st *catalog.State, name string) *argonv1.App {
+func Named(st *catalog.State, name string) *catalogv1.App {
 	if app := catalog.Named(&st.Apps, name); record.IsShare(app) {
 		return app
 	}
@@ -37,7 +38,7 @@ func NetworkID(s *argonv1.MachineSpec) string {
 }
 
 // Addresses returns a workload's IP addresses in a network, with IPv4 addresses first.
-func Addresses(m *argonv1.Machine, networkID string) (list []netip.Addr) {
+func Addresses(m *catalogv1.Machine, networkID string) (list []netip.Addr) {
 	for _, n := range m.GetSpec().GetNetworks() {
 		for _, text := range n.GetAddresses() {
 			if a, err := netip.ParseAddr(text); err == nil && n.GetNetworkId() == networkID {
@@ -51,7 +52,7 @@ func Addresses(m *argonv1.Machine, networkID string) (list []netip.Addr) {
 
 // Mounts returns the shares that a workload mounts. It fails if a share has no address yet. It
 // works on a partial view, which has a summary of every workload in the same network.
-func Mounts(st *catalog.State, m *argonv1.Machine) (list []share.Mount, err error) {
+func Mounts(st *catalog.State, m *catalogv1.Machine) (list []share.Mount, err error) {
 	st = st.InProjectOf(m)
 	for _, use := range m.GetSpec().GetShares() {
 		if use.GetPath() == "" {
@@ -90,7 +91,7 @@ func ParseCIDR(text string) (netip.Prefix, error) {
 
 // Export returns the clients that a share's file server must serve. The cost is linear in their
 // number, multiplied by the number of servers if the share allows any CIDR.
-func Export(st *catalog.State, fileServer *argonv1.Machine) share.Export {
+func Export(st *catalog.State, fileServer *catalogv1.Machine) share.Export {
 	st = st.InProjectOf(fileServer)
 	name, settings := fileServer.GetMeta().GetName(), fileServer.GetSpec().GetContainer().GetExport()
 	e := share.Export{ServerID: fileServer.GetAssignment().GetServerId(), RootSquash: settings.GetRootSquash()}
@@ -177,13 +178,13 @@ func appUser(st *catalog.State, name string, s *argonv1.MachineSpec) string {
 func ServerUser(server, path string) string { return "server " + server + " at " + path }
 
 // Settings returns a share's access settings.
-func Settings(app *argonv1.App) *argonv1.ShareExport {
+func Settings(app *catalogv1.App) *argonv1.ShareExport {
 	return app.GetSpec().GetTemplate().GetContainer().GetExport()
 }
 
 // Usage returns the last reported usage of a share, or nil if there is none. Only the report of the
 // server that runs the file server counts.
-func Usage(st *catalog.State, fileServer *argonv1.Machine) *argonv1.ShareUsage {
+func Usage(st *catalog.State, fileServer *catalogv1.Machine) *argonv1.ShareUsage {
 	for _, u := range st.Usage.Get(fileServer.GetAssignment().GetServerId()).GetShares() {
 		if u.GetName() == fileServer.GetMeta().GetName() && u.GetProject() == fileServer.GetMeta().GetProject() {
 			return u

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/prototext"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -23,7 +24,7 @@ func testState(t *testing.T) *catalog.State {
 		"web-1":    `instance_of {app: "web"} spec {shares {name: "home" path: "/www" read_only: true} networks {network_id: "n" addresses: "10.0.0.4"}}`,
 		"stranger": `spec {shares {name: "gone" path: "/x"} networks {network_id: "n" addresses: "10.0.0.5"}}`,
 	} {
-		m := &argonv1.Machine{}
+		m := &catalogv1.Machine{}
 		if err := prototext.Unmarshal(fmt.Appendf(nil, `meta {id: %q name: %[1]q} %s`, name, text), m); err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -28,7 +29,7 @@ func (cephStore) Description() Description {
 }
 
 // Place implements Driver.
-func (cephStore) Place(v *argonv1.Volume, _ func() ([]string, error), now time.Time) error {
+func (cephStore) Place(v *catalogv1.Volume, _ func() ([]string, error), now time.Time) error {
 	v.DesiredReplicas = 0
 	addImage(v, v.GetStoreName(), now).BaseImageId = v.GetBase().GetImageId()
 	return nil
@@ -36,7 +37,7 @@ func (cephStore) Place(v *argonv1.Volume, _ func() ([]string, error), now time.T
 
 // addImage requests an RBD image. The time keeps its name unique after the catalog was restored from
 // a backup, when the counter repeats.
-func addImage(v *argonv1.Volume, store string, now time.Time) *argonv1.RbdImage {
+func addImage(v *catalogv1.Volume, store string, now time.Time) *argonv1.RbdImage {
 	name := fmt.Sprintf("argon-%s-%d-%x", strings.ToLower(v.GetMeta().GetId()), v.GetNextReplicaId(), now.Unix())
 	i := &argonv1.RbdImage{Name: name, Store: store, State: record.RBDCreating}
 	v.NextReplicaId++
@@ -45,13 +46,13 @@ func addImage(v *argonv1.Volume, store string, now time.Time) *argonv1.RbdImage 
 }
 
 // Settled implements Driver.
-func (cephStore) Settled(p Pass, v *argonv1.Volume) bool {
+func (cephStore) Settled(p Pass, v *catalogv1.Volume) bool {
 	return v.GetMove() == nil && len(v.GetReplicas()) == 0 && len(v.GetRbdImages()) == 1 &&
 		record.RBDReady(record.RBDImage(v)) && p.canMaintain(v.GetMaintenanceServerId())
 }
 
 // PlanPlacement implements Driver.
-func (cephStore) PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event {
+func (cephStore) PlanPlacement(p Pass, v *catalogv1.Volume) []*argonv1.Event {
 	p.planMove(v)
 	p.dropOrphanReplicas(v)
 	p.planImages(v)
@@ -60,7 +61,7 @@ func (cephStore) PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event {
 
 // planImages chooses the server that creates and deletes a volume's RBD images. It also forgets the
 // unwanted images of a store that was removed by force.
-func (p Pass) planImages(v *argonv1.Volume) {
+func (p Pass) planImages(v *catalogv1.Volume) {
 	v.RbdImages = slices.DeleteFunc(v.RbdImages, func(i *argonv1.RbdImage) bool {
 		return i.GetState() == record.RBDRemoving && catalog.Named(&p.State.Stores, i.GetStore()) == nil
 	})
@@ -77,7 +78,7 @@ func (p Pass) planImages(v *argonv1.Volume) {
 
 // chooseMaintenanceServer keeps the current server if it can, except that a clone of an image is
 // created by a server that has the image's file.
-func (p Pass) chooseMaintenanceServer(v *argonv1.Volume) string {
+func (p Pass) chooseMaintenanceServer(v *catalogv1.Volume) string {
 	var preferred []string
 	if i := record.RBDImage(v); i.GetState() == record.RBDCreating && i.GetBaseImageId() != "" {
 		preferred = lineage.BaseServers(p.State, v)
@@ -102,20 +103,20 @@ func (p Pass) canMaintain(serverID string) bool {
 }
 
 // PlanSnapshots implements Driver.
-func (cephStore) PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event {
+func (cephStore) PlanSnapshots(p Pass, v *catalogv1.Volume) []*argonv1.Event {
 	return p.dropRemovedSnapshots(v)
 }
 
 // PlanRemoval implements Driver.
-func (cephStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) { return p.planRemoval(v) }
+func (cephStore) PlanRemoval(p Pass, v *catalogv1.Volume) (done bool) { return p.planRemoval(v) }
 
 // MaintenanceServer implements Driver.
-func (cephStore) MaintenanceServer(_ *catalog.State, v *argonv1.Volume) string {
+func (cephStore) MaintenanceServer(_ *catalog.State, v *catalogv1.Volume) string {
 	return v.GetMaintenanceServerId()
 }
 
 // Health implements Driver.
-func (cephStore) Health(st *catalog.State, v *argonv1.Volume) (argonv1.VolumeHealth, *argonv1.Hint) {
+func (cephStore) Health(st *catalog.State, v *catalogv1.Volume) (argonv1.VolumeHealth, *argonv1.Hint) {
 	store := catalog.Named(&st.Stores, v.GetStoreName())
 	status := store.GetStatus()
 	detail := record.Hintf("store %s is %s: %s", v.GetStoreName(), record.FormatEnum(status.GetHealth()), status.GetDetail())
@@ -142,7 +143,7 @@ func (cephStore) Health(st *catalog.State, v *argonv1.Volume) (argonv1.VolumeHea
 }
 
 // ImageProblem returns why the work on one of a volume's RBD images is failing, or "" if it is not.
-func ImageProblem(v *argonv1.Volume) (problem string) {
+func ImageProblem(v *catalogv1.Volume) (problem string) {
 	for _, i := range v.GetRbdImages() {
 		problem = cmp.Or(problem, i.GetProblem())
 	}
@@ -150,12 +151,12 @@ func ImageProblem(v *argonv1.Volume) (problem string) {
 }
 
 // Warnings implements Driver.
-func (cephStore) Warnings(_ *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
+func (cephStore) Warnings(_ *catalog.State, v *catalogv1.Volume) []*argonv1.Hint {
 	return imageWarnings(v)
 }
 
 // imageWarnings warns about failing work on a volume's RBD images, and about a move that is held up.
-func imageWarnings(v *argonv1.Volume) []*argonv1.Hint {
+func imageWarnings(v *catalogv1.Volume) []*argonv1.Hint {
 	if problem := ImageProblem(v); problem != "" {
 		return []*argonv1.Hint{record.Hintf("volume %s: %s", v.GetMeta().GetName(), problem)}
 	}
@@ -169,13 +170,13 @@ func imageWarnings(v *argonv1.Volume) []*argonv1.Hint {
 }
 
 // Created implements Driver.
-func (cephStore) Created(_ *catalog.State, v *argonv1.Volume) bool {
+func (cephStore) Created(_ *catalog.State, v *catalogv1.Volume) bool {
 	i := record.RBDImage(v)
 	return i.GetState() != record.RBDCreating || i.GetProblem() != ""
 }
 
 // CreationWarnings implements Driver.
-func (s cephStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func (s cephStore) CreationWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 	if why := s.StartBlocker(st, v); why != "" {
 		return []string{why}
 	}
@@ -184,7 +185,7 @@ func (s cephStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []stri
 
 // Unavailable implements Driver. It ignores the store's health, which lags behind Ceph and would delay a
 // failover. An attachment waits for Ceph itself.
-func (cephStore) Unavailable(_ *catalog.State, v *argonv1.Volume) string {
+func (cephStore) Unavailable(_ *catalog.State, v *catalogv1.Volume) string {
 	switch i := record.RBDImage(v); {
 	case v.GetRemoving():
 		return "is being removed"
@@ -197,7 +198,7 @@ func (cephStore) Unavailable(_ *catalog.State, v *argonv1.Volume) string {
 }
 
 // StartBlocker implements Driver.
-func (s cephStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
+func (s cephStore) StartBlocker(st *catalog.State, v *catalogv1.Volume) string {
 	if why := s.Unavailable(st, v); why != "" {
 		return "volume " + v.GetMeta().GetName() + " " + why
 	}
@@ -205,7 +206,7 @@ func (s cephStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
 }
 
 // AttachBlocker implements Driver.
-func (s cephStore) AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string {
+func (s cephStore) AttachBlocker(st *catalog.State, v *catalogv1.Volume, serverID string) string {
 	if err := CheckClient(st, v, serverID); err != nil {
 		return err.Error()
 	}

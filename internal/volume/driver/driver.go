@@ -9,6 +9,7 @@ package driver
 import (
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -29,46 +30,46 @@ type Placement interface {
 	// the cluster's servers selects those servers by calling the callback. The callback returns at
 	// most the desired number of servers, and also returns an error if it found fewer. A store that
 	// keeps no replicas on the servers sets the desired number of replicas to zero.
-	Place(v *argonv1.Volume, choose func() (serverIDs []string, err error), now time.Time) error
+	Place(v *catalogv1.Volume, choose func() (serverIDs []string, err error), now time.Time) error
 	// Settled reports whether the controller can skip volume v in a planning pass, because planning
 	// would clearly change nothing. It is called only for volumes without snapshots. It must be
 	// cheap, and must not modify v.
-	Settled(p Pass, v *argonv1.Volume) bool
+	Settled(p Pass, v *catalogv1.Volume) bool
 	// PlanPlacement repairs or moves the volume's data.
-	PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event
+	PlanPlacement(p Pass, v *catalogv1.Volume) []*argonv1.Event
 	// PlanSnapshots drops any of the volume's snapshots that are lost or no longer needed. It does
 	// the same for the volume's base image or base snapshot.
-	PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event
+	PlanSnapshots(p Pass, v *catalogv1.Volume) []*argonv1.Event
 	// PlanRemoval requests the deletion of a detached volume's data. It reports whether the data is
 	// gone, in which case the volume's record can be deleted.
-	PlanRemoval(p Pass, v *argonv1.Volume) (done bool)
+	PlanRemoval(p Pass, v *catalogv1.Volume) (done bool)
 	// MaintenanceServer returns the ID of the server that should attach a volume for maintenance
 	// work, such as taking a snapshot, while no workload is using the volume. It returns "" if no
 	// server can attach the volume.
-	MaintenanceServer(st *catalog.State, v *argonv1.Volume) string
+	MaintenanceServer(st *catalog.State, v *catalogv1.Volume) string
 }
 
 // Monitor reports the health and availability of a volume.
 type Monitor interface {
 	// Health returns the volume's health and advice on what to do about it, which may be nil.
-	Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint)
+	Health(st *catalog.State, v *catalogv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint)
 	// Warnings lists risks that Health does not report, for the cluster's status.
-	Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint
+	Warnings(st *catalog.State, v *catalogv1.Volume) []*argonv1.Hint
 	// Created reports whether a caller can stop waiting for a new volume's creation. That is the
 	// case when the volume is complete, or when creation cannot currently make further progress.
-	Created(st *catalog.State, v *argonv1.Volume) bool
+	Created(st *catalog.State, v *catalogv1.Volume) bool
 	// CreationWarnings lists what a new volume still lacks.
-	CreationWarnings(st *catalog.State, v *argonv1.Volume) []string
+	CreationWarnings(st *catalog.State, v *catalogv1.Volume) []string
 	// Unavailable returns the reason why no server can serve the volume now, or "" if some server
 	// can. The reason is phrased so that it can follow the volume's name in a sentence.
-	Unavailable(st *catalog.State, v *argonv1.Volume) string
+	Unavailable(st *catalog.State, v *catalogv1.Volume) string
 	// StartBlocker returns why a workload that uses the volume must not be assigned to a server
 	// yet, or "" if it may be.
-	StartBlocker(st *catalog.State, v *argonv1.Volume) string
+	StartBlocker(st *catalog.State, v *catalogv1.Volume) string
 	// AttachBlocker returns the reason why the store does not allow a server to attach the volume,
 	// or "" if the store allows it. The caller is responsible for checking whether the volume is
 	// already attached elsewhere.
-	AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string
+	AttachBlocker(st *catalog.State, v *catalogv1.Volume, serverID string) string
 }
 
 // Pass holds the inputs of one planning pass of the controller.
@@ -93,14 +94,14 @@ type Scheduler interface {
 	Wait()
 	// ChooseServers returns up to count servers for new replicas of v. The last argument lists the
 	// servers that keep their existing replicas of v.
-	ChooseServers(v *argonv1.Volume, count int, stay []string) []string
+	ChooseServers(v *catalogv1.Volume, count int, stay []string) []string
 	// Throttled reports whether this planning pass has reached its limit on starting copies of
 	// replicas from the given server. The server is one whose replicas are being evacuated.
 	Throttled(from string) bool
 	// ReserveCopy reports whether volume v may be copied to the given target servers now. If so, it
 	// counts the copies against the limits on copying data between servers. The second argument is
 	// the ID of the server whose replicas are being evacuated. If that ID is "", no limit applies.
-	ReserveCopy(v *argonv1.Volume, from string, to []string) bool
+	ReserveCopy(v *catalogv1.Volume, from string, to []string) bool
 }
 
 // Description holds the texts that describe a store to users.
@@ -172,16 +173,16 @@ func lookupOrDefault(store argonv1.VolumeStore) Driver {
 
 // For returns the driver of a volume's store. A nil volume and a volume of an unknown store get the
 // driver of the default store.
-func For(v *argonv1.Volume) Driver { return lookupOrDefault(v.GetStore()) }
+func For(v *catalogv1.Volume) Driver { return lookupOrDefault(v.GetStore()) }
 
 // ForStore returns the capabilities of a store. An unknown store has those of the default store.
 func ForStore(store argonv1.VolumeStore) Capabilities { return lookupOrDefault(store).Capabilities() }
 
 // Of returns the capabilities of a volume's store. A nil volume has those of the default store.
-func Of(v *argonv1.Volume) Capabilities { return ForStore(v.GetStore()) }
+func Of(v *catalogv1.Volume) Capabilities { return ForStore(v.GetStore()) }
 
 // Home returns the ID of the only server that can attach a volume, or "" if any server can.
-func Home(v *argonv1.Volume) (serverID string) {
+func Home(v *catalogv1.Volume) (serverID string) {
 	if Of(v).Local && len(v.GetReplicas()) > 0 {
 		return v.GetReplicas()[0].GetServerId()
 	}

@@ -3,6 +3,7 @@ package driver
 import (
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -24,7 +25,7 @@ func TestHome(t *testing.T) {
 		argonv1.VolumeStore_VOLUME_STORE_LOCAL:       "a",
 		99:                                           "",
 	} {
-		if got := Home(&argonv1.Volume{Store: store, Replicas: []*argonv1.Replica{{ServerId: "a"}}}); got != want {
+		if got := Home(&catalogv1.Volume{Store: store, Replicas: []*argonv1.Replica{{ServerId: "a"}}}); got != want {
 			t.Errorf("store %v: Home = %q, want %q", store, got, want)
 		}
 	}

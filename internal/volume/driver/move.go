@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -13,7 +14,7 @@ import (
 // provides a blank target. The primary copies the data, and then completes or restarts the move.
 
 // planMove requests the target of a volume's move, unless an attempt is already using one.
-func (p Pass) planMove(v *argonv1.Volume) {
+func (p Pass) planMove(v *catalogv1.Volume) {
 	switch m := v.GetMove(); {
 	case m == nil || m.GetAttempt() != 0:
 	case m.GetStore() == MirrorName:
@@ -23,7 +24,7 @@ func (p Pass) planMove(v *argonv1.Volume) {
 	}
 }
 
-func (p Pass) planTargetReplicas(v *argonv1.Volume) {
+func (p Pass) planTargetReplicas(v *catalogv1.Volume) {
 	var stay []string
 	for _, r := range v.GetReplicas() {
 		if !p.working(r) || r.GetState() == outOfSync {
@@ -48,7 +49,7 @@ func (p Pass) planTargetReplicas(v *argonv1.Volume) {
 }
 
 // MoveReady reports whether a volume is moving, and the target exists with its full redundancy.
-func MoveReady(v *argonv1.Volume) bool {
+func MoveReady(v *catalogv1.Volume) bool {
 	if target := v.GetMove().GetStore(); target != MirrorName {
 		return record.RBDReady(record.RBDImageIn(v, target))
 	}
@@ -56,27 +57,27 @@ func MoveReady(v *argonv1.Volume) bool {
 }
 
 // RestartMove discards the target of a failed attempt.
-func RestartMove(v *argonv1.Volume, problem string, now time.Time) {
+func RestartMove(v *catalogv1.Volume, problem string, now time.Time) {
 	discardData(v, v.GetMove().GetStore(), "the move was interrupted", now)
 	v.Move.Attempt, v.Move.Problem = 0, fieldlimit.Truncate(problem)
 }
 
 // CancelMove ends a volume's move and discards the target.
-func CancelMove(v *argonv1.Volume, now time.Time) {
+func CancelMove(v *catalogv1.Volume, now time.Time) {
 	discardData(v, v.GetMove().GetStore(), "the move was canceled", now)
 	v.Move, v.DesiredReplicas = nil, ReplicasOf(v)
 }
 
 // CompleteMove makes the target the volume's store and discards the source. The target is a full copy,
 // so the volume no longer has a base.
-func CompleteMove(v *argonv1.Volume, now time.Time) {
+func CompleteMove(v *catalogv1.Volume, now time.Time) {
 	discardData(v, StoreName(v), "the volume has moved to another store", now)
 	v.Store, v.StoreName = Engine(v.GetMove().GetStore())
 	v.Move, v.Base, v.Scrub, v.DesiredReplicas = nil, nil, nil, ReplicasOf(v)
 }
 
 // discardData requests the deletion of a volume's data in the named store.
-func discardData(v *argonv1.Volume, store, reason string, now time.Time) {
+func discardData(v *catalogv1.Volume, store, reason string, now time.Time) {
 	if store == MirrorName {
 		for _, r := range v.GetReplicas() {
 			Pass{Now: now}.setReplica(r, removing, reason)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -15,7 +16,7 @@ import (
 // which servers.
 
 // Created implements Driver. It does not wait for replicas on servers that are down.
-func (replicaStore) Created(st *catalog.State, v *argonv1.Volume) bool {
+func (replicaStore) Created(st *catalog.State, v *catalogv1.Volume) bool {
 	for _, r := range v.GetReplicas() {
 		if record.BeingCreated(r) && alive(st, r.GetServerId()) {
 			return false
@@ -25,7 +26,7 @@ func (replicaStore) Created(st *catalog.State, v *argonv1.Volume) bool {
 }
 
 // Unavailable implements Driver.
-func (replicaStore) Unavailable(st *catalog.State, v *argonv1.Volume) string {
+func (replicaStore) Unavailable(st *catalog.State, v *catalogv1.Volume) string {
 	switch {
 	case !record.AnyInSync(v):
 		return "has no replica in sync"
@@ -36,7 +37,7 @@ func (replicaStore) Unavailable(st *catalog.State, v *argonv1.Volume) string {
 }
 
 // StartBlocker implements Driver.
-func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
+func (replicaStore) StartBlocker(st *catalog.State, v *catalogv1.Volume) string {
 	if awaitsReplica(st, v) {
 		return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
 	}
@@ -66,7 +67,7 @@ func (replicaStore) StartBlocker(st *catalog.State, v *argonv1.Volume) string {
 // volume's base. Such a replica is created quickly, and attaching the volume first would delay its
 // creation. The attachment does not wait for a server that is still fetching the image, provided
 // that another replica is in sync.
-func awaitsReplica(st *catalog.State, v *argonv1.Volume) bool {
+func awaitsReplica(st *catalog.State, v *catalogv1.Volume) bool {
 	if v.GetEpoch() != 0 {
 		return false
 	}
@@ -78,7 +79,7 @@ func awaitsReplica(st *catalog.State, v *argonv1.Volume) bool {
 }
 
 // AttachBlocker implements Driver.
-func (replicaStore) AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID string) string {
+func (replicaStore) AttachBlocker(st *catalog.State, v *catalogv1.Volume, serverID string) string {
 	name := v.GetMeta().GetName()
 	if !record.AnyInSync(v) {
 		return fmt.Sprintf("volume %s has no in-sync replica yet", name)
@@ -91,7 +92,7 @@ func (replicaStore) AttachBlocker(st *catalog.State, v *argonv1.Volume, serverID
 
 // MaintenanceServer implements Driver. It chooses the live server with the lowest-numbered in-sync
 // replica, unless a move needs a server with a Ceph client.
-func (replicaStore) MaintenanceServer(st *catalog.State, v *argonv1.Volume) string {
+func (replicaStore) MaintenanceServer(st *catalog.State, v *catalogv1.Volume) string {
 	if v.GetMove() != nil {
 		return v.GetMaintenanceServerId()
 	}

@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -15,7 +16,7 @@ import (
 // evacuation is the only reason that a volume needs new replicas. Otherwise it returns "". The
 // slice argument lists the existing replicas that do not count towards the desired number. The last
 // argument is the number of new replicas needed.
-func (p Pass) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
+func (p Pass) evacuationSource(v *catalogv1.Volume, given []*argonv1.Replica, missing int) (serverID string) {
 	if len(given) < missing || slices.ContainsFunc(given, func(r *argonv1.Replica) bool {
 		return !p.mustEvacuate(v, r) || !record.InSync(r) || !p.working(r)
 	}) {
@@ -25,7 +26,7 @@ func (p Pass) evacuationSource(v *argonv1.Volume, given []*argonv1.Replica, miss
 }
 
 // mustEvacuate reports whether a replica must leave its server or its disk.
-func (p Pass) mustEvacuate(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p Pass) mustEvacuate(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	s := p.State.Servers.Get(r.GetServerId())
 	return Evacuated(s) || record.Misplaced(s, v, r)
 }
@@ -49,7 +50,7 @@ func Evacuated(s *argonv1.Server) bool {
 // ReplacementCopies iterates over the resyncs that move replicas of v off a server or disk. For
 // each resync, it yields the source server and the target server. It omits resyncs whose target is
 // unavailable.
-func ReplacementCopies(st *catalog.State, v *argonv1.Volume) iter.Seq2[string, string] {
+func ReplacementCopies(st *catalog.State, v *catalogv1.Volume) iter.Seq2[string, string] {
 	p := Pass{State: st}
 	return func(yield func(from, to string) bool) {
 		i := slices.IndexFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {

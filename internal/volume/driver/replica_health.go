@@ -8,6 +8,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -26,7 +27,7 @@ const (
 )
 
 // Health implements Driver.
-func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
+func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
 	var set int
 	var good, away, bad, gone, behind, making []string
 	for _, r := range v.GetReplicas() {
@@ -88,7 +89,7 @@ func (replicaStore) Health(st *catalog.State, v *argonv1.Volume) (health argonv1
 
 // lostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or nil if
 // the server still exists.
-func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
+func lostLocalVolumeAdvice(st *catalog.State, v *catalogv1.Volume) *argonv1.Hint {
 	if Of(v).Replication || st.Servers.Has(Home(v)) {
 		return nil
 	}
@@ -96,7 +97,7 @@ func lostLocalVolumeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 		remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
 }
 
-func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) *argonv1.Hint {
+func creatingAdvice(st *catalog.State, v *catalogv1.Volume, making []string) *argonv1.Hint {
 	if id := v.GetBase().GetImageId(); id != "" && st.Images.Get(id) == nil {
 		return record.Hint("its image no longer exists",
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST, "volume", v.GetMeta().GetName(), ""))
@@ -108,7 +109,7 @@ func creatingAdvice(st *catalog.State, v *argonv1.Volume, making []string) *argo
 }
 
 // scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
-func scrubAdvice(v *argonv1.Volume) *argonv1.Hint {
+func scrubAdvice(v *catalogv1.Volume) *argonv1.Hint {
 	if n := v.GetScrub().GetUnresolved(); n > 0 {
 		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct",
 			english.Plural(int(n), "region", "")),
@@ -117,7 +118,7 @@ func scrubAdvice(v *argonv1.Volume) *argonv1.Hint {
 	return nil
 }
 
-func removalAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
+func removalAdvice(st *catalog.State, v *catalogv1.Volume) *argonv1.Hint {
 	var wait []string
 	for _, r := range v.GetReplicas() {
 		if !alive(st, r.GetServerId()) {
@@ -131,7 +132,7 @@ func removalAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 		remedy(argonv1.RemedyAction_REMEDY_ACTION_REMOVE, "server", wait[0], ""))
 }
 
-func onlyServer(v *argonv1.Volume) string {
+func onlyServer(v *catalogv1.Volume) string {
 	for _, r := range record.InSyncSet(v) {
 		return r.GetServerId()
 	}
@@ -139,7 +140,7 @@ func onlyServer(v *argonv1.Volume) string {
 }
 
 // Warnings implements Driver.
-func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
+func (s replicaStore) Warnings(st *catalog.State, v *catalogv1.Volume) []*argonv1.Hint {
 	var w []*argonv1.Hint
 	if v.GetDesiredReplicas() == 1 && !v.GetRemoving() && s.Capabilities().Replication {
 		if health, _ := s.Health(st, v); health != degraded && health != unavailable {
@@ -151,7 +152,7 @@ func (s replicaStore) Warnings(st *catalog.State, v *argonv1.Volume) []*argonv1.
 }
 
 // CreationWarnings implements Driver. It lists the replicas that have not been created.
-func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []string {
+func (replicaStore) CreationWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 	var w []string
 	name := v.GetMeta().GetName()
 	for _, r := range v.GetReplicas() {
@@ -171,7 +172,7 @@ func (replicaStore) CreationWarnings(st *catalog.State, v *argonv1.Volume) []str
 
 // CloneBlocker describes a replica that must move but cannot, because clones on the same disk read
 // their base data from that replica. It returns nil if there is no such replica.
-func CloneBlocker(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
+func CloneBlocker(st *catalog.State, v *catalogv1.Volume) *argonv1.Hint {
 	for _, r := range v.GetReplicas() {
 		if clones := lineage.HeldBy(st, v, r); len(clones) > 0 {
 			text := fmt.Sprintf("replica %d cannot leave disk %s of server %s because %s based on it there",
@@ -186,7 +187,7 @@ func CloneBlocker(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
 
 // placeAdvice describes a replica that violates its volume's storage requirements, or returns nil if
 // there is none.
-func placeAdvice(st *catalog.State, v *argonv1.Volume) *argonv1.Hint {
+func placeAdvice(st *catalog.State, v *catalogv1.Volume) *argonv1.Hint {
 	if why := CloneBlocker(st, v); why != nil {
 		return why
 	}
@@ -206,7 +207,7 @@ func describePendingMove(st *catalog.State, r *argonv1.Replica) *argonv1.Hint {
 // placeWarnings warns about two kinds of misplaced replica. One is a replica on a server that lacks
 // the required labels. The other is a replica that cannot move until the operator moves or flattens
 // the clones that depend on it. Other pending moves need no warning.
-func placeWarnings(st *catalog.State, v *argonv1.Volume) []*argonv1.Hint {
+func placeWarnings(st *catalog.State, v *catalogv1.Volume) []*argonv1.Hint {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
 		if s := st.Servers.Get(r.GetServerId()); why == nil && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {

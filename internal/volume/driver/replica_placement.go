@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -17,7 +18,7 @@ import (
 // This file decides which replicas a volume gains and loses.
 
 // Place implements Driver.
-func (replicaStore) Place(v *argonv1.Volume, choose func() ([]string, error), now time.Time) error {
+func (replicaStore) Place(v *catalogv1.Volume, choose func() ([]string, error), now time.Time) error {
 	servers, err := choose()
 	if len(servers) == 0 {
 		return err
@@ -29,7 +30,7 @@ func (replicaStore) Place(v *argonv1.Volume, choose func() ([]string, error), no
 }
 
 // Settled implements Driver.
-func (replicaStore) Settled(p Pass, v *argonv1.Volume) bool {
+func (replicaStore) Settled(p Pass, v *catalogv1.Volume) bool {
 	leaves := func(r *argonv1.Replica) bool {
 		return record.BeingRemoved(r) || r.GetRetiring() || p.needsReplacement(v, r)
 	}
@@ -38,7 +39,7 @@ func (replicaStore) Settled(p Pass, v *argonv1.Volume) bool {
 }
 
 // PlanPlacement implements Driver. It keeps a volume at its desired number of replicas.
-func (replicaStore) PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event {
+func (replicaStore) PlanPlacement(p Pass, v *catalogv1.Volume) []*argonv1.Event {
 	p.dropOrphanReplicas(v)
 	p.cancelReplicaMove(v)
 	events := p.replace(v)
@@ -49,10 +50,10 @@ func (replicaStore) PlanPlacement(p Pass, v *argonv1.Volume) []*argonv1.Event {
 }
 
 // PlanRemoval implements Driver.
-func (replicaStore) PlanRemoval(p Pass, v *argonv1.Volume) (done bool) { return p.planRemoval(v) }
+func (replicaStore) PlanRemoval(p Pass, v *catalogv1.Volume) (done bool) { return p.planRemoval(v) }
 
 // planRemoval marks all replicas and RBD images for removal. A volume that is moving has both.
-func (p Pass) planRemoval(v *argonv1.Volume) (done bool) {
+func (p Pass) planRemoval(v *catalogv1.Volume) (done bool) {
 	v.Replicas = slices.DeleteFunc(v.Replicas, func(r *argonv1.Replica) bool { return p.State.Servers.Get(r.GetServerId()) == nil })
 	for _, r := range v.GetReplicas() {
 		p.setReplica(r, removing, "the volume is being removed")
@@ -69,7 +70,7 @@ func (p Pass) planRemoval(v *argonv1.Volume) (done bool) {
 // one volume, for example after a failed disk recovers. Only one of the two then counts towards the
 // desired number of replicas. The in-sync replica is preferred, and otherwise the older replica
 // counts.
-func (p Pass) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p Pass) needsReplacement(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	s := p.State.Servers.Get(r.GetServerId())
 	leaves := func(r *argonv1.Replica) bool { return r.GetMoving() || record.Misplaced(s, v, r) }
 	return p.LostPastGrace(r.GetServerId()) || Evacuated(s) || leaves(r) ||
@@ -83,7 +84,7 @@ func (p Pass) needsReplacement(v *argonv1.Volume, r *argonv1.Replica) bool {
 
 // dropOrphanReplicas removes the records of replicas whose servers have left the cluster, because
 // no agent remains to delete them. An in-sync replica is kept unless another replica is in sync.
-func (p Pass) dropOrphanReplicas(v *argonv1.Volume) {
+func (p Pass) dropOrphanReplicas(v *catalogv1.Volume) {
 	for _, r := range slices.Clone(v.GetReplicas()) {
 		if p.State.Servers.Get(r.GetServerId()) == nil && p.mayLeave(v, r) {
 			v.Replicas = slices.DeleteFunc(v.Replicas, func(x *argonv1.Replica) bool { return x == r })
@@ -95,7 +96,7 @@ func (p Pass) dropOrphanReplicas(v *argonv1.Volume) {
 // keeps the old replica. It does so if the new replica must itself be moved off its disk. It also
 // does so if a clone now depends on the old replica, because the old replica could then never be
 // removed.
-func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
+func (p Pass) cancelReplicaMove(v *catalogv1.Volume) {
 	if slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		if r.GetMoving() {
 			return record.InSync(r) && lineage.ParentNeeded(p.State, v.GetMeta().GetId(), r)
@@ -112,7 +113,7 @@ func (p Pass) cancelReplicaMove(v *argonv1.Volume) {
 // not count if its server is being evacuated or has been lost for longer than the grace period, or
 // if its disk is no longer used. Such an old replica is kept until the new replicas are in sync. If
 // it becomes available again before then, it may be the better one to keep.
-func (p Pass) replace(v *argonv1.Volume) []*argonv1.Event {
+func (p Pass) replace(v *catalogv1.Volume) []*argonv1.Event {
 	if !Of(v).Replication {
 		return nil // the store supports only one replica
 	}
@@ -171,7 +172,7 @@ func (p Pass) replace(v *argonv1.Volume) []*argonv1.Event {
 }
 
 // AddReplica requests a replica on a server and returns its ID.
-func AddReplica(v *argonv1.Volume, serverID string, now time.Time) uint32 {
+func AddReplica(v *catalogv1.Volume, serverID string, now time.Time) uint32 {
 	id := max(v.GetNextReplicaId(), 1)
 	v.NextReplicaId = id + 1
 	v.Replicas = append(v.Replicas, &argonv1.Replica{Id: id, ServerId: serverID, State: creating, Since: timestamppb.New(now)})
@@ -181,7 +182,7 @@ func AddReplica(v *argonv1.Volume, serverID string, now time.Time) uint32 {
 // copyable reports whether a new replica can get the volume's data. This normally requires an
 // in-sync replica to copy from. A volume that has never been written needs no such source, because
 // the new replica either starts from the base or starts empty.
-func (p Pass) copyable(v *argonv1.Volume) bool {
+func (p Pass) copyable(v *catalogv1.Volume) bool {
 	if image := v.GetBase().GetImageId(); v.GetEpoch() == 0 && (image == "" || p.State.Images.Get(image) != nil) {
 		return true
 	}
@@ -194,7 +195,7 @@ func (p Pass) copyable(v *argonv1.Volume) bool {
 // replica whose removal leaves the others spread over the most zones. In a tie, the newest replica
 // is removed. If the primary still relies on the chosen replica, the primary must first drop it
 // from the in-sync set.
-func (p Pass) dropSurplus(v *argonv1.Volume) {
+func (p Pass) dropSurplus(v *catalogv1.Volume) {
 	for _, r := range v.GetReplicas() {
 		r.Retiring = false // set again below if still needed
 	}
@@ -230,7 +231,7 @@ func (p Pass) dropSurplus(v *argonv1.Volume) {
 // mayRetire reports whether the primary can be asked to drop a replica from the in-sync set. The
 // primary must be alive, and the other in-sync replicas must reach the desired number. The primary
 // checks this again when it drops the replica.
-func (p Pass) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argonv1.Replica) bool {
+func (p Pass) mayRetire(v *catalogv1.Volume, r *argonv1.Replica, good []*argonv1.Replica) bool {
 	others := len(good)
 	if slices.Contains(good, r) {
 		others--
@@ -240,7 +241,7 @@ func (p Pass) mayRetire(v *argonv1.Volume, r *argonv1.Replica, good []*argonv1.R
 }
 
 // removalOrder returns a comparison that sorts the most expendable replica first.
-func (p Pass) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
+func (p Pass) removalOrder(v *catalogv1.Volume, good []*argonv1.Replica) func(a, b *argonv1.Replica) int {
 	zone := func(r *argonv1.Replica) string { return p.State.Servers.Get(r.GetServerId()).GetZone() }
 	crowding := func(r *argonv1.Replica) uint64 {
 		var others []string
@@ -283,7 +284,7 @@ func (p Pass) removalOrder(v *argonv1.Volume, good []*argonv1.Replica) func(a, b
 // be removed only if the volume was cleanly detached. While the volume is attached, or after a
 // crash, only the primary knows which replica to trust (replication invariants I2, I3 and I7). The
 // last in-sync replica is never removed.
-func (p Pass) mayLeave(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p Pass) mayLeave(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	if !record.InSync(r) {
 		return true
 	}

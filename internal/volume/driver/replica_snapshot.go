@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
@@ -12,7 +13,7 @@ import (
 // This file maintains the snapshots and bases that replicas hold.
 
 // PlanSnapshots implements Driver.
-func (replicaStore) PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event {
+func (replicaStore) PlanSnapshots(p Pass, v *catalogv1.Volume) []*argonv1.Event {
 	events := p.planSnapshots(v)
 	p.dropUnusedBase(v)
 	return events
@@ -21,7 +22,7 @@ func (replicaStore) PlanSnapshots(p Pass, v *argonv1.Volume) []*argonv1.Event {
 // planSnapshots removes deleted replicas from the snapshot records. It drops each snapshot that no
 // replica holds any longer. It also drops each snapshot that is marked for removal, once no clone
 // depends on that snapshot.
-func (p Pass) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
+func (p Pass) planSnapshots(v *catalogv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
 		if !record.Taken(s) {
@@ -40,7 +41,7 @@ func (p Pass) planSnapshots(v *argonv1.Volume) []*argonv1.Event {
 }
 
 // dropRemovedSnapshots drops the snapshots that are marked for removal and have no clones.
-func (p Pass) dropRemovedSnapshots(v *argonv1.Volume) (events []*argonv1.Event) {
+func (p Pass) dropRemovedSnapshots(v *catalogv1.Volume) (events []*argonv1.Event) {
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
 		unused := record.Taken(s) && s.GetRemoving() && len(lineage.Clones(p.State, v.GetMeta().GetId(), s.GetId())) == 0
 		if unused {
@@ -54,7 +55,7 @@ func (p Pass) dropRemovedSnapshots(v *argonv1.Volume) (events []*argonv1.Event) 
 
 // loseSnapshot handles a snapshot that was lost because its last replica is gone. It cancels any
 // pending rollback to the snapshot, and returns an event that reports the loss.
-func (p Pass) loseSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
+func (p Pass) loseSnapshot(v *catalogv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 	message := fmt.Sprintf("snapshot %s lost: all replicas that held it are gone", s.GetName())
 	if v.GetRollbackTo() == s.GetId() {
 		v.RollbackTo = 0
@@ -66,7 +67,7 @@ func (p Pass) loseSnapshot(v *argonv1.Volume, s *argonv1.Snapshot) *argonv1.Even
 // hasDependents reports whether a replica must be kept even if its volume does not need it. That is
 // the case if a clone's replica on the same server reads from this replica, or if this replica
 // holds the only copy of a snapshot.
-func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
+func (p Pass) hasDependents(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	if lineage.ParentNeeded(p.State, v.GetMeta().GetId(), r) {
 		return true
 	}
@@ -85,7 +86,7 @@ func (p Pass) hasDependents(v *argonv1.Volume, r *argonv1.Replica) bool {
 // advances the volume to epoch 1. This is needed because a new replica at epoch 0 is created from
 // the base and is assumed to be in sync. Without a base, that assumption would be wrong. From epoch
 // 1 on, a new replica is resynced instead.
-func (p Pass) dropUnusedBase(v *argonv1.Volume) {
+func (p Pass) dropUnusedBase(v *catalogv1.Volume) {
 	if !baseUnused(v) {
 		return
 	}
@@ -95,7 +96,7 @@ func (p Pass) dropUnusedBase(v *argonv1.Volume) {
 	}
 }
 
-func baseUnused(v *argonv1.Volume) bool {
+func baseUnused(v *catalogv1.Volume) bool {
 	return v.GetBase() != nil && record.AnyInSync(v) && !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return record.CreatedFromBase(v, r) || r.GetBased() && !record.BeingRemoved(r)
 	})

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -32,7 +33,7 @@ func Engine(name string) (engine argonv1.VolumeStore, recordName string) {
 }
 
 // ReplicaEngine returns the engine of a volume's replicas.
-func ReplicaEngine(v *argonv1.Volume) argonv1.VolumeStore {
+func ReplicaEngine(v *catalogv1.Volume) argonv1.VolumeStore {
 	if record.External(v) {
 		return Default
 	}
@@ -40,7 +41,9 @@ func ReplicaEngine(v *argonv1.Volume) argonv1.VolumeStore {
 }
 
 // StoreName returns the name of the store that holds a volume.
-func StoreName(v *argonv1.Volume) string { return cmp.Or(v.GetStoreName(), For(v).Description().Name) }
+func StoreName(v *catalogv1.Volume) string {
+	return cmp.Or(v.GetStoreName(), For(v).Description().Name)
+}
 
 // SelectStore returns the name of the store for a new volume. Replica counts and placement
 // constraints exist only in the mirror, so they take precedence over the cluster's default store.
@@ -61,7 +64,7 @@ func Constraints(want *argonv1.Storage) *argonv1.Storage {
 }
 
 // StorageOf returns the request that places a new volume like v, given v's replica count.
-func StorageOf(v *argonv1.Volume) *argonv1.Storage {
+func StorageOf(v *catalogv1.Volume) *argonv1.Storage {
 	if record.External(v) {
 		return &argonv1.Storage{Store: v.GetStoreName()}
 	}
@@ -70,7 +73,7 @@ func StorageOf(v *argonv1.Volume) *argonv1.Storage {
 
 // ReplicasOf returns the replica count that places a new volume like v. It is zero for a volume that
 // is still moving to the mirror.
-func ReplicasOf(v *argonv1.Volume) uint32 {
+func ReplicasOf(v *catalogv1.Volume) uint32 {
 	if record.External(v) {
 		return 0
 	}
@@ -78,7 +81,7 @@ func ReplicasOf(v *argonv1.Volume) uint32 {
 }
 
 // Satisfies reports whether a volume has the store and the constraints that a request sets.
-func Satisfies(v *argonv1.Volume, want *argonv1.Storage) bool {
+func Satisfies(v *catalogv1.Volume, want *argonv1.Storage) bool {
 	constraints := Constraints(want)
 	return (want.GetStore() == "" || want.GetStore() == StoreName(v)) && (constraints == nil || proto.Equal(constraints, v.GetStorage()))
 }
@@ -88,7 +91,7 @@ const ClientRequirement = "the vote role and the packages ceph-common and qemu-b
 
 // NeedsClient reports whether a volume's primary needs a Ceph client, because the volume is in a Ceph
 // store or is moving to one.
-func NeedsClient(v *argonv1.Volume) bool { return record.External(v) || v.GetMove() != nil }
+func NeedsClient(v *catalogv1.Volume) bool { return record.External(v) || v.GetMove() != nil }
 
 // HasClient reports whether a server can use Ceph stores. A confined server cannot, because a store's
 // key gives access to all of its volumes.
@@ -97,7 +100,7 @@ func HasClient(s *argonv1.Server) bool {
 }
 
 // CheckClient returns an error if a server lacks the Ceph client that a volume needs.
-func CheckClient(st *catalog.State, v *argonv1.Volume, serverID string) error {
+func CheckClient(st *catalog.State, v *catalogv1.Volume, serverID string) error {
 	if !NeedsClient(v) || HasClient(st.Servers.Get(serverID)) {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/chans"
@@ -67,7 +68,7 @@ type attachment struct {
 	noted           map[string]bool
 }
 
-func newAttachment(s *Store, v *argonv1.Volume) *attachment {
+func newAttachment(s *Store, v *catalogv1.Volume) *attachment {
 	a := &attachment{
 		store: s, id: v.GetMeta().GetId(), name: v.GetMeta().GetName(), epoch: v.GetEpoch(),
 		slots: make(chan struct{}, maxInFlight), pending: map[*volume.Request]bool{},
@@ -132,7 +133,7 @@ func (a *attachment) open(replicaID uint32) layer.File {
 
 // reconcile ends the attachment if the volume's record has a newer epoch, and grows the file if the
 // record asks for a larger size.
-func (a *attachment) reconcile(v *argonv1.Volume) error {
+func (a *attachment) reconcile(v *catalogv1.Volume) error {
 	switch {
 	case v.GetEpoch() > a.epoch:
 		go a.end(volume.ErrDeposed)
@@ -157,7 +158,7 @@ func (a *attachment) grow(size int64) error {
 	if err != nil {
 		return err
 	}
-	err = a.record(a.ctx, func(v *argonv1.Volume) {
+	err = a.record(a.ctx, func(v *catalogv1.Volume) {
 		v.SizeBytes = max(v.GetSizeBytes(), uint64(size))
 		if v.GetDesiredSizeBytes() <= v.GetSizeBytes() {
 			v.DesiredSizeBytes = 0
@@ -172,8 +173,8 @@ func (a *attachment) grow(size int64) error {
 
 // record updates the volume's record, retrying until ctx is done. It returns volume.ErrDeposed if
 // the volume has a newer attachment.
-func (a *attachment) record(ctx context.Context, change func(*argonv1.Volume)) error {
-	_, err := volume.UpdateInEpoch(ctx, a.store.opts.Catalog, a.id, a.epoch, func(v *argonv1.Volume) error {
+func (a *attachment) record(ctx context.Context, change func(*catalogv1.Volume)) error {
+	_, err := volume.UpdateInEpoch(ctx, a.store.opts.Catalog, a.id, a.epoch, func(v *catalogv1.Volume) error {
 		change(v)
 		return nil
 	})
@@ -229,10 +230,10 @@ func (a *attachment) Promise(context.Context, time.Duration) error {
 }
 
 // Status implements volume.Attachment.
-func (a *attachment) Status() *argonv1.VolumeStatus {
+func (a *attachment) Status() *argonv1.PrimaryStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	st := &argonv1.VolumeStatus{VolumeId: a.id, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+	st := &argonv1.PrimaryStatus{VolumeId: a.id, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 	switch {
 	case a.ended:
 		st.Condition = argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED
@@ -266,7 +267,7 @@ func (a *attachment) Detach(ctx context.Context) error {
 		return a.Err()
 	}
 	if err == nil {
-		err = a.record(ctx, func(v *argonv1.Volume) { v.Attachment, v.Clean = nil, true })
+		err = a.record(ctx, func(v *catalogv1.Volume) { v.Attachment, v.Clean = nil, true })
 	}
 	if err != nil {
 		a.end(errors.Join(errAbandoned, err))

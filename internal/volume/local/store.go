@@ -23,6 +23,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -189,7 +190,7 @@ func (s *Store) open(volumeID string, replicaID uint32) (layer.File, error) {
 
 // Attach implements volume.Store.
 func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
-	v, err := s.opts.Catalog.UpdateVolume(ctx, req.VolumeID, func(v *argonv1.Volume) error {
+	v, err := s.opts.Catalog.UpdateVolume(ctx, req.VolumeID, func(v *catalogv1.Volume) error {
 		if err := volume.Deposed(v, req.Epoch); err != nil {
 			return err
 		}
@@ -238,7 +239,7 @@ func (s *Store) failure(volumeID string, guestRuns bool) error {
 }
 
 // localReplica returns the volume's in-sync replica on this server, or nil.
-func (s *Store) localReplica(v *argonv1.Volume) *argonv1.Replica {
+func (s *Store) localReplica(v *catalogv1.Volume) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetServerId() == s.opts.ServerID && record.InSync(r) {
 			return r

@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -74,7 +75,7 @@ func newFixture(t *testing.T) *fixture {
 	w.reopen()
 	_, err := w.Create(volume.ReplicaSpec{VolumeID: "V", ReplicaID: 1, SizeBytes: mib})
 	w.must(err)
-	w.Records.Put(&argonv1.Volume{
+	w.Records.Put(&catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: "V", Name: "v"}, SizeBytes: mib,
 		Replicas: []*argonv1.Replica{{Id: 1, ServerId: storetest.ServerID, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}},
 	})
@@ -109,9 +110,9 @@ func (w *fixture) attach(guestRuns bool) volume.Attachment {
 	return a
 }
 
-func (w *fixture) change(change func(*argonv1.Volume)) {
+func (w *fixture) change(change func(*catalogv1.Volume)) {
 	w.Helper()
-	_, err := w.Records.UpdateVolume(w.Context(), "V", func(v *argonv1.Volume) error {
+	_, err := w.Records.UpdateVolume(w.Context(), "V", func(v *catalogv1.Volume) error {
 		change(v)
 		return nil
 	})
@@ -186,7 +187,7 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 	a := w.attach(false)
 	w.must(<-start(a, volume.OpWrite))
 	w.Disk.OnNextSync(func() error { return syscall.EIO })
-	w.change(func(v *argonv1.Volume) { v.DesiredSizeBytes = 2 * mib })
+	w.change(func(v *catalogv1.Volume) { v.DesiredSizeBytes = 2 * mib })
 	w.expectEvent("disk-failed")
 	w.expectEvent("growth-delayed")
 	if err := <-start(a, volume.OpFlush); err == nil {
@@ -198,7 +199,7 @@ func TestGrowthOnABrokenDisk(t *testing.T) {
 // file.
 func TestResizeNeverTruncates(t *testing.T) {
 	w := newFixture(t)
-	w.change(func(v *argonv1.Volume) { v.SizeBytes, v.DesiredSizeBytes = mib/4, mib/2 })
+	w.change(func(v *catalogv1.Volume) { v.SizeBytes, v.DesiredSizeBytes = mib/4, mib/2 })
 	w.attach(false)
 	for changed := w.Records.VolumeChanged("V"); w.Records.Volume("V").GetSizeBytes() != mib/2; changed = w.Records.VolumeChanged("V") {
 		select {

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -52,7 +52,7 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	return replica.Serve(ctx, nc, s.Replicas, func(hello context.Context, g wire.Greeting) (replica.Access, error) {
-		v, err := s.recentRecord(hello, g.VolumeID, func(v *argonv1.Volume) bool { return v.GetEpoch() >= g.Epoch })
+		v, err := s.recentRecord(hello, g.VolumeID, func(v *catalogv1.Volume) bool { return v.GetEpoch() >= g.Epoch })
 		if err != nil {
 			return replica.Access{}, fmt.Errorf("look up the attachment of volume %s: %w: %w", g.VolumeID, replica.ErrDenied, err)
 		}
@@ -85,7 +85,7 @@ func (s *Store) ServePromises(ctx context.Context, nc net.Conn, serverID string)
 }
 
 // accessTo returns what a peer that claims an epoch may do with the volume's replicas.
-func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error) {
+func accessTo(v *catalogv1.Volume, peer Peer, epoch uint64) (replica.Access, error) {
 	switch {
 	case epoch > maxEpoch:
 		return replica.Access{}, fmt.Errorf("epoch %d is out of range: %w", epoch, replica.ErrDenied)
@@ -104,7 +104,7 @@ func accessTo(v *argonv1.Volume, peer Peer, epoch uint64) (replica.Access, error
 func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, sizeLookupTimeout)
 	defer cancel()
-	allows := func(v *argonv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) }
+	allows := func(v *catalogv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) }
 	v, err := s.recentRecord(ctx, volumeID, allows)
 	if err != nil {
 		return fmt.Errorf("look up the size of volume %s: %w: %w", volumeID, replica.ErrDenied, err)
@@ -122,8 +122,8 @@ func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) erro
 // To get the latest record, recentRecord waits for a cache update and makes a quorum read at the
 // same time. It uses the first result. It tries both because a server failure may have stalled
 // either the cache or the read.
-func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*argonv1.Volume) bool) (*argonv1.Volume, error) {
-	fromView := func() *argonv1.Volume {
+func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func(*catalogv1.Volume) bool) (*catalogv1.Volume, error) {
+	fromView := func() *catalogv1.Volume {
 		if v := s.View.Volume(volumeID); supports(v) {
 			return v
 		}
@@ -137,7 +137,7 @@ func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watching.Go(func() {
-		if s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool { return v != nil && supports(v) }) {
+		if s.awaitView(ctx, volumeID, func(v *catalogv1.Volume) bool { return v != nil && supports(v) }) {
 			cancel()
 		}
 	})
@@ -154,14 +154,14 @@ func (s *Store) recentRecord(ctx context.Context, volumeID string, supports func
 // that happened before ctx was done. It keeps waiting while the cached volume record still shows an
 // earlier epoch.
 func (s *Store) awaitDetach(ctx context.Context, volumeID string, epoch uint64) bool {
-	return s.awaitView(ctx, volumeID, func(v *argonv1.Volume) bool {
+	return s.awaitView(ctx, volumeID, func(v *catalogv1.Volume) bool {
 		return v != nil && (v.GetEpoch() > epoch || v.GetEpoch() == epoch && v.GetAttachment() == nil)
 	})
 }
 
 // awaitView waits until the met callback returns true for the volume's cached record, which may be
 // nil. It reports whether that happened before ctx was done.
-func (s *Store) awaitView(ctx context.Context, volumeID string, met func(*argonv1.Volume) bool) bool {
+func (s *Store) awaitView(ctx context.Context, volumeID string, met func(*catalogv1.Volume) bool) bool {
 	for {
 		changed := s.View.VolumeChanged(volumeID)
 		if met(s.View.Volume(volumeID)) {

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -26,8 +27,8 @@ func allowAll(_ context.Context, g wire.Greeting) (replica.Access, error) {
 }
 
 // attachedTo returns the record of volume "v". Without a server the volume is detached.
-func attachedTo(serverID string, epoch uint64) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v"}, Epoch: epoch}
+func attachedTo(serverID string, epoch uint64) *catalogv1.Volume {
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v"}, Epoch: epoch}
 	if serverID != "" {
 		v.Attachment = &argonv1.Attachment{ServerId: serverID}
 	}
@@ -42,7 +43,7 @@ type guardedReplica struct {
 	view, catalog *storetest.Records
 }
 
-func newGuardedReplica(t *testing.T, view, catalog *argonv1.Volume) *guardedReplica {
+func newGuardedReplica(t *testing.T, view, catalog *catalogv1.Volume) *guardedReplica {
 	t.Helper()
 	replicas, err := replica.Open(replica.Options{FS: layer.OS{}, Dir: t.TempDir(), ClusterID: "c", BootID: "b", Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -105,7 +106,7 @@ func TestReplicaAccess(t *testing.T) {
 	a, b, voter := mirror.Peer{ServerID: "a"}, mirror.Peer{ServerID: "b"}, mirror.Peer{ServerID: "voter", MayInspect: true}
 	for _, tt := range []struct {
 		name          string
-		view, catalog *argonv1.Volume
+		view, catalog *catalogv1.Volume
 		sealed        uint64 // epoch in which the replica is sealed before the peer connects
 		peer          mirror.Peer
 		epoch         uint64
@@ -175,7 +176,7 @@ type stalledCatalog struct {
 	onRead func()
 }
 
-func (c stalledCatalog) GetVolume(ctx context.Context, _ string) (*argonv1.Volume, error) {
+func (c stalledCatalog) GetVolume(ctx context.Context, _ string) (*catalogv1.Volume, error) {
 	c.onRead()
 	<-ctx.Done()
 	return nil, ctx.Err()
@@ -193,7 +194,7 @@ func TestViewAdmitsThePrimaryWhileTheCatalogStalls(t *testing.T) {
 }
 
 func TestConnectionEndsWithTheAttachment(t *testing.T) {
-	for name, next := range map[string]*argonv1.Volume{"released": attachedTo("", 6), "attached elsewhere": attachedTo("a", 7)} {
+	for name, next := range map[string]*catalogv1.Volume{"released": attachedTo("", 6), "attached elsewhere": attachedTo("a", 7)} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGuardedReplica(t, attachedTo("", 5), attachedTo("b", 6))

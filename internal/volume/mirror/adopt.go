@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -58,7 +59,7 @@ type Candidate struct {
 
 // Adopt records a found replica in its volume's record. It never adds a replica to the in-sync set, and
 // never removes a reachable one from it.
-func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
+func Adopt(v *catalogv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 	var r *argonv1.Replica
 	othersInSync := false
 	for _, o := range v.GetReplicas() {
@@ -112,7 +113,7 @@ func Adopt(v *argonv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 
 // relocate records the candidate's location in r. If r is nil, relocate adds a new replica to the
 // volume.
-func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time) *argonv1.Replica {
+func (c Candidate) relocate(v *catalogv1.Volume, r *argonv1.Replica, now time.Time) *argonv1.Replica {
 	if r == nil {
 		r = &argonv1.Replica{Id: c.GetReplicaId(), Incarnation: c.GetIncarnation(), Since: timestamppb.New(now)}
 		v.Replicas = append(v.Replicas, r)
@@ -130,7 +131,7 @@ func (c Candidate) relocate(v *argonv1.Volume, r *argonv1.Replica, now time.Time
 // awaitPromotion empties the in-sync set, so that the volume is not served until a replica is
 // promoted. The in-sync set in the catalog cannot be trusted, because it is older than the replica
 // that was found on the disk (c).
-func (c Candidate) awaitPromotion(v *argonv1.Volume, now time.Time) {
+func (c Candidate) awaitPromotion(v *catalogv1.Volume, now time.Time) {
 	for _, r := range v.GetReplicas() {
 		if record.InSync(r) || r.GetId() == c.GetReplicaId() {
 			distrust(r, "the catalog is older than the volume", now)
@@ -154,7 +155,7 @@ func distrust(r *argonv1.Replica, reason string, now time.Time) {
 //
 // The calculation assumes that fewer than 2^32 generations pass between two skips, and that the
 // epoch increases after every skip.
-func skipGenerations(v *argonv1.Volume, sealed uint64) {
+func skipGenerations(v *catalogv1.Volume, sealed uint64) {
 	if sealed < maxFoundNumber {
 		v.Generation = max(v.GetGeneration(), (sealed+1)<<32)
 	}

@@ -7,14 +7,15 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // adoptionVolume returns a volume in epoch 5. Each entry in the replicas argument is SERVER:in for
 // an in-sync replica or SERVER:out for an out-of-sync one. Replica IDs start at 1.
-func adoptionVolume(replicas string) *argonv1.Volume {
-	v := &argonv1.Volume{Epoch: 5, Generation: 9, EqualBefore: 8, Clean: true, NextReplicaId: 4}
+func adoptionVolume(replicas string) *catalogv1.Volume {
+	v := &catalogv1.Volume{Epoch: 5, Generation: 9, EqualBefore: 8, Clean: true, NextReplicaId: 4}
 	for i, text := range strings.Fields(replicas) {
 		server, state, _ := strings.Cut(text, ":")
 		r := &argonv1.Replica{Id: uint32(i + 1), ServerId: server, Incarnation: 100, State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC}

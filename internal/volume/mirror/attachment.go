@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -20,13 +21,13 @@ import (
 type Catalog interface {
 	volume.Catalog
 	// GetVolume returns the latest record, using a quorum read.
-	GetVolume(ctx context.Context, id string) (*argonv1.Volume, error)
+	GetVolume(ctx context.Context, id string) (*catalogv1.Volume, error)
 }
 
 // View is a local cache of cluster state. It may be stale.
 type View interface {
 	// Volume returns a volume's record, or nil if it is unknown.
-	Volume(id string) *argonv1.Volume
+	Volume(id string) *catalogv1.Volume
 	// ServerAlive reports whether the server has a lease.
 	ServerAlive(id string) bool
 	// VolumeChanged returns a channel that is closed no later than the next change to the volume or
@@ -65,7 +66,7 @@ type Link interface {
 type Dialer interface {
 	// Dial connects to a replica and seals it in the epoch. Any error other than *wire.SealedError
 	// means that the replica is currently unreachable.
-	Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error)
+	Dial(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error)
 }
 
 // Options configures an attachment.
@@ -120,7 +121,7 @@ var ErrAbandoned = errors.New("volume attachment was abandoned without a clean d
 // concurrent use.
 type Attachment struct {
 	opts   Options
-	volume *argonv1.Volume // the record as of Attach
+	volume *catalogv1.Volume // the record as of Attach
 	start  time.Time
 	log    *slog.Logger
 	size   atomic.Int64
@@ -153,7 +154,7 @@ type Attachment struct {
 // acquired; requests wait until replicas are connected. ctx bounds only the acquisition.
 func Attach(ctx context.Context, opts Options) (*Attachment, error) {
 	var clean bool
-	v, err := opts.Catalog.UpdateVolume(ctx, opts.VolumeID, func(v *argonv1.Volume) (err error) {
+	v, err := opts.Catalog.UpdateVolume(ctx, opts.VolumeID, func(v *catalogv1.Volume) (err error) {
 		if err := volume.Deposed(v, opts.Epoch); err != nil {
 			return err
 		}
@@ -246,7 +247,7 @@ func (a *Attachment) Abandon() {
 }
 
 // Status returns the status shown to operators.
-func (a *Attachment) Status() *argonv1.VolumeStatus {
+func (a *Attachment) Status() *argonv1.PrimaryStatus {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	st := a.core.Status()
@@ -415,7 +416,7 @@ func (a *Attachment) proposeLoop() {
 
 func (a *Attachment) propose() {
 	for failures := 1; ; failures++ {
-		v, err := a.opts.Catalog.UpdateVolume(a.ctx, a.opts.VolumeID, func(v *argonv1.Volume) error {
+		v, err := a.opts.Catalog.UpdateVolume(a.ctx, a.opts.VolumeID, func(v *catalogv1.Volume) error {
 			a.mu.Lock()
 			p := a.core.SendProposal()
 			a.mu.Unlock()
@@ -503,7 +504,7 @@ func (a *Attachment) observe() {
 }
 
 // record returns the newest locally known record.
-func (a *Attachment) record() *argonv1.Volume {
+func (a *Attachment) record() *catalogv1.Volume {
 	if v := a.opts.View.Volume(a.opts.VolumeID); v != nil {
 		return v
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -137,7 +138,7 @@ type Core struct {
 	peers []*peer
 	set   []Member // the in-sync set in the catalog
 	// volume is the latest known record.
-	volume *argonv1.Volume
+	volume *catalogv1.Volume
 
 	nextID   uint64
 	ops      map[uint64]*op
@@ -183,7 +184,7 @@ func (c *Core) Counters() Counters { return c.counters }
 
 // NewCore returns the Core for an attachment whose epoch has been acquired. v is the record after
 // Take.
-func NewCore(cfg Config, v *argonv1.Volume) *Core {
+func NewCore(cfg Config, v *catalogv1.Volume) *Core {
 	c := &Core{cfg: cfg, ops: map[uint64]*op{}, set: inSyncMembers(v), volume: v, noted: map[string]bool{}}
 	c.flushing.plain = 1
 	c.clock = clock{generation: cfg.Generation, recorded: cfg.EqualBefore, equalBefore: cfg.EqualBefore}
@@ -304,7 +305,7 @@ func (c *Core) Deposed(now time.Duration, err error) []Effect {
 }
 
 // RecordChanged delivers a new version of the volume's record.
-func (c *Core) RecordChanged(now time.Duration, v *argonv1.Volume) []Effect {
+func (c *Core) RecordChanged(now time.Duration, v *catalogv1.Volume) []Effect {
 	return c.event(now, func() {
 		if v.GetEpoch() > c.cfg.Epoch {
 			c.end(fmt.Errorf("volume %s is in epoch %d, but this primary has epoch %d: %w",
@@ -500,8 +501,8 @@ func (c *Core) inSet(id uint32) bool {
 }
 
 // Status returns the attachment's status for operators.
-func (c *Core) Status() *argonv1.VolumeStatus {
-	st := &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+func (c *Core) Status() *argonv1.PrimaryStatus {
+	st := &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 	switch {
 	case c.phase == ended:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED, fmt.Sprint(errOr(c.err, volume.ErrDeposed))

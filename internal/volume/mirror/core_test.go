@@ -8,13 +8,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
 // servingCore returns a Core that serves v with all in-sync replicas connected.
-func servingCore(t *testing.T, v *argonv1.Volume) *Core {
+func servingCore(t *testing.T, v *catalogv1.Volume) *Core {
 	t.Helper()
 	v.Attachment = &argonv1.Attachment{ServerId: "a"}
 	cfg := DefaultConfig()

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -30,7 +31,7 @@ func (c *Core) tryGrow() {
 }
 
 // grown finishes a resize that has been recorded in the catalog.
-func (c *Core) grown(v *argonv1.Volume, to uint64) {
+func (c *Core) grown(v *catalogv1.Volume, to uint64) {
 	if to == 0 {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -68,7 +69,7 @@ func TestRemovedReplicaIsNotProposedAgain(t *testing.T) {
 }
 
 // commitAll applies the Core's proposals to v, and fails if they do not end.
-func commitAll(t *testing.T, c *Core, v *argonv1.Volume) {
+func commitAll(t *testing.T, c *Core, v *catalogv1.Volume) {
 	t.Helper()
 	for range 10 {
 		if c.proposed == nil {

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -34,7 +35,7 @@ type outages struct {
 	cut, restored chan struct{}
 }
 
-func (o *outages) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (o *outages) UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	if o.catalogDown.Load() {
 		return nil, errOutage
 	}
@@ -70,7 +71,7 @@ type cuttableLink struct {
 func (l cuttableLink) Done() <-chan struct{} { return l.cut }
 
 // Dial waits for an unreachable server, as Remote does. Only server "a" has a local replica.
-func (o *outages) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
+func (o *outages) Dial(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
 	store := o.stores[r.GetServerId()]
 	if r.GetServerId() == "a" && v.GetAttachment().GetServerId() == "a" {
 		return store.Dial(ctx, v, r, epoch)

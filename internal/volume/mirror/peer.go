@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -116,7 +117,7 @@ func (p *peer) update(r *argonv1.Replica) {
 // syncPeers updates the Core's peers after another component has changed the volume's record. It
 // adds the new replicas, and removes the out-of-sync replicas that were deleted from the record.
 // A replica in the pending proposal stays until the outcome is known.
-func (c *Core) syncPeers(v *argonv1.Volume) {
+func (c *Core) syncPeers(v *catalogv1.Volume) {
 	recorded := map[uint32]*argonv1.Replica{}
 	for _, r := range v.GetReplicas() {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_REMOVING {

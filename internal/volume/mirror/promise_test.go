@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -36,7 +37,7 @@ func newThreeServers(t *testing.T) *threeServers {
 	c := &threeServers{T: t, records: storetest.NewRecords(), replicas: map[string]*replica.Store{}, stores: map[string]*mirror.Store{}}
 	t.Cleanup(c.serving.Wait)
 	log := slog.New(slog.DiscardHandler)
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: 1 << 20, DesiredReplicas: 3}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, SizeBytes: 1 << 20, DesiredReplicas: 3}
 	for i, id := range []string{"a", "b", "c"} {
 		replicas, err := replica.Open(replica.Options{
 			FS: simfs.New(nil), Dir: "/volumes", ClusterID: "c", BootID: "b", Log: log,

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -87,7 +88,7 @@ func (c *Core) propose(p Proposal) {
 }
 
 // Committed reports that the pending proposal was applied. v is the resulting record.
-func (c *Core) Committed(now time.Duration, v *argonv1.Volume) []Effect {
+func (c *Core) Committed(now time.Duration, v *catalogv1.Volume) []Effect {
 	return c.event(now, func() {
 		p := c.proposed
 		c.proposed = nil

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -59,7 +60,7 @@ const FirstGeneration = 1
 // Take assigns the volume to a new primary and increments the epoch. It reports whether the
 // previous attachment ended cleanly. Only the caller learns this, because Take clears the record's
 // clean flag (rule I4, first half).
-func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
+func Take(v *catalogv1.Volume, h volume.Primary, now time.Time) (wasClean bool, err error) {
 	if record.External(v) {
 		return false, fmt.Errorf("volume %s has moved to store %s", v.GetMeta().GetName(), v.GetStoreName())
 	}
@@ -79,7 +80,7 @@ func Take(v *argonv1.Volume, h volume.Primary, now time.Time) (wasClean bool, er
 
 // takeMoveTarget starts a generation for the blank replicas that a volume is moving to. They have never
 // been sealed, so they can share the epoch of the source's attachment.
-func takeMoveTarget(v *argonv1.Volume, attempt uint64) error {
+func takeMoveTarget(v *catalogv1.Volume, attempt uint64) error {
 	v.Generation++
 	v.EqualBefore = v.Generation
 	return volume.CheckMoveAttempt(v, attempt)
@@ -89,7 +90,7 @@ func takeMoveTarget(v *argonv1.Volume, attempt uint64) error {
 // epoch, which means that the volume has a newer primary (rules I3 and I4).
 //
 // Apply is idempotent, so a proposal with an unknown outcome can be retried.
-func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
+func Apply(v *catalogv1.Volume, p Proposal, now time.Time) error {
 	if p.Release && v.GetEpoch() == p.Epoch && v.GetAttachment() == nil {
 		return nil
 	}
@@ -131,7 +132,7 @@ func Apply(v *argonv1.Volume, p Proposal, now time.Time) error {
 }
 
 // anyRemains reports whether one of the members is a replica of v that is not being deleted.
-func anyRemains(v *argonv1.Volume, members []Member) bool {
+func anyRemains(v *catalogv1.Volume, members []Member) bool {
 	return slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
 		return !record.BeingRemoved(r) && slices.ContainsFunc(members, func(m Member) bool { return m.ID == r.GetId() })
 	})
@@ -159,7 +160,7 @@ func (f fact) about(id uint32) bool { return f.emptied == id || f.reached == id 
 
 // applyUpdates applies the parts of a proposal that do not concern the in-sync set. It is
 // idempotent.
-func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
+func applyUpdates(v *catalogv1.Volume, p Proposal, now time.Time) {
 	for _, s := range v.GetSnapshots() {
 		if t := p.Taken; t != nil && s.GetId() == t.ID && s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING {
 			s.State = argonv1.SnapshotState_SNAPSHOT_STATE_READY
@@ -190,7 +191,7 @@ func applyUpdates(v *argonv1.Volume, p Proposal, now time.Time) {
 	}
 }
 
-func applyFact(v *argonv1.Volume, f fact) {
+func applyFact(v *catalogv1.Volume, f fact) {
 	if f.repairing { // The scrub may be interrupted before it records its result.
 		v.HistoryId = v.GetGeneration()
 	}
@@ -218,7 +219,7 @@ func applyFact(v *argonv1.Volume, f fact) {
 
 // outOfSyncReplica returns the record's replica with this ID if it is out of sync, and nil
 // otherwise.
-func outOfSyncReplica(v *argonv1.Volume, id uint32) *argonv1.Replica {
+func outOfSyncReplica(v *catalogv1.Volume, id uint32) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {
 		if r.GetId() == id && r.GetState() == argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC {
 			return r
@@ -230,7 +231,7 @@ func outOfSyncReplica(v *argonv1.Volume, id uint32) *argonv1.Replica {
 // Promote makes one replica the only member of the in-sync set, and raises the volume's epoch above
 // every epoch that a replica has seen. Only an operator can request this, because writes that exist
 // only on other replicas are lost.
-func Promote(v *argonv1.Volume, m Member, sealed uint64, now time.Time) error {
+func Promote(v *catalogv1.Volume, m Member, sealed uint64, now time.Time) error {
 	if !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == m.ID }) {
 		return fmt.Errorf("volume %s has no replica %d", v.GetMeta().GetName(), m.ID)
 	}
@@ -285,7 +286,7 @@ func setState(r *argonv1.Replica, s argonv1.ReplicaState, reason string, now tim
 }
 
 // inSyncMembers lists the in-sync set.
-func inSyncMembers(v *argonv1.Volume) []Member {
+func inSyncMembers(v *catalogv1.Volume) []Member {
 	var ms []Member
 	for _, r := range record.InSyncSet(v) {
 		ms = append(ms, Member{ID: r.GetId(), Incarnation: r.GetIncarnation()})

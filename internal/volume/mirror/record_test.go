@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -17,8 +18,8 @@ const (
 )
 
 // testVolume returns a volume in epoch 4 with one replica per state, numbered from 1.
-func testVolume(states ...argonv1.ReplicaState) *argonv1.Volume {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, Epoch: 4, SizeBytes: 1 << 20}
+func testVolume(states ...argonv1.ReplicaState) *catalogv1.Volume {
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: "v", Name: "v"}, Epoch: 4, SizeBytes: 1 << 20}
 	for i, s := range states {
 		v.Replicas = append(v.Replicas, &argonv1.Replica{Id: uint32(i + 1), ServerId: string(rune('a' + i)), State: s, Incarnation: 1})
 	}
@@ -45,7 +46,7 @@ func TestTake(t *testing.T) {
 
 func TestApply(t *testing.T) {
 	now := time.Unix(9, 0)
-	taken := func() *argonv1.Volume {
+	taken := func() *catalogv1.Volume {
 		v := testVolume(inSyncState, inSyncState, behindState)
 		if _, err := Take(v, volume.Primary{ServerID: "a"}, now); err != nil {
 			t.Fatal(err)

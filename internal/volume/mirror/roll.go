@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -72,7 +72,7 @@ func (c *Core) RollPending() bool { return c.clock.used || c.clock.equalBefore >
 
 // rolled updates the generation state after the catalog has committed the proposal p. When it is
 // called, c.set still holds the previous in-sync set.
-func (c *Core) rolled(p *Proposal, v *argonv1.Volume) {
+func (c *Core) rolled(p *Proposal, v *catalogv1.Volume) {
 	k := &c.clock
 	k.generation = max(k.generation, v.GetGeneration())
 	k.recorded = max(k.recorded, p.EqualBefore)

@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -32,7 +33,7 @@ type rollback struct {
 }
 
 // due reports whether the volume's record requests a rollback that has not been marked as done.
-func (*rollback) due(v *argonv1.Volume) bool { return v.GetRollbackTo() != 0 }
+func (*rollback) due(v *catalogv1.Volume) bool { return v.GetRollbackTo() != 0 }
 
 // waiting reports whether the rollback waits for an operation, or for the commit of its result.
 func (r *rollback) waiting() bool { return r.listing || r.chunks > 0 || r.flushing || r.flushed }

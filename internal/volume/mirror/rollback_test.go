@@ -7,13 +7,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
 // rollingBack returns a record that has only the given snapshot, and requests a rollback to it.
-func rollingBack(v *argonv1.Volume, snapshot uint32) *argonv1.Volume {
+func rollingBack(v *catalogv1.Volume, snapshot uint32) *catalogv1.Volume {
 	v = proto.CloneOf(v)
 	v.Snapshots = []*argonv1.Snapshot{{
 		Id: snapshot, State: argonv1.SnapshotState_SNAPSHOT_STATE_READY, Generation: uint64(snapshot), ReplicaIds: []uint32{1},
@@ -23,7 +24,7 @@ func rollingBack(v *argonv1.Volume, snapshot uint32) *argonv1.Volume {
 }
 
 // rollBackUntil starts a rollback to snapshot 1, and returns the unanswered request that has the given verb.
-func rollBackUntil(t *testing.T, c *Core, v *argonv1.Volume, verb wire.Verb) []Effect {
+func rollBackUntil(t *testing.T, c *Core, v *catalogv1.Volume, verb wire.Verb) []Effect {
 	t.Helper()
 	effects := c.RecordChanged(0, rollingBack(v, 1))
 	for _, step := range []wire.Verb{wire.Changed, wire.Revert, wire.Flush} {

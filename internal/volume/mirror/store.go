@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -184,7 +185,7 @@ func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.At
 }
 
 // Dial implements Dialer for both local and remote replicas.
-func (s *Store) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error) {
+func (s *Store) Dial(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, epoch uint64) (Link, wire.Info, error) {
 	if r.GetServerId() == s.ServerID {
 		return s.dialLocal(ctx, v.GetMeta().GetId(), r.GetId(), epoch)
 	}

@@ -124,7 +124,7 @@ func (a *attachment) Done() <-chan struct{} { return a.done }
 func (a *attachment) Err() error { return a.Unwrap().Err() }
 
 // Status implements volume.Attachment.
-func (a *attachment) Status() *argonv1.VolumeStatus {
+func (a *attachment) Status() *argonv1.PrimaryStatus {
 	status := a.Unwrap().Status()
 	status.MovedBytes = uint64(a.moved.Load())
 	return status

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -51,7 +52,7 @@ func (a *attachment) watch(ctx context.Context) {
 }
 
 // advance takes the next step of the volume's move, if it has one.
-func (a *attachment) advance(ctx context.Context, v *argonv1.Volume) error {
+func (a *attachment) advance(ctx context.Context, v *catalogv1.Volume) error {
 	if attempt := v.GetMove().GetAttempt(); attempt != 0 {
 		return a.discard(ctx, attempt, errInterrupted)
 	}
@@ -59,7 +60,7 @@ func (a *attachment) advance(ctx context.Context, v *argonv1.Volume) error {
 		return nil
 	}
 	attempt := rand.Uint64() | 1
-	v, err := a.update(ctx, func(v *argonv1.Volume) error {
+	v, err := a.update(ctx, func(v *catalogv1.Volume) error {
 		if !driver.MoveReady(v) || v.GetMove().GetAttempt() != 0 {
 			return volume.ErrMoveChanged
 		}
@@ -86,7 +87,7 @@ func (a *attachment) discard(ctx context.Context, attempt uint64, cause error) e
 	if a.Unwrap().Status().GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_REFUSED {
 		return volume.ErrClosed
 	}
-	v, err := a.update(ctx, func(v *argonv1.Volume) error {
+	v, err := a.update(ctx, func(v *catalogv1.Volume) error {
 		if err := volume.CheckMoveAttempt(v, attempt); err != nil {
 			return err
 		}
@@ -101,7 +102,7 @@ func (a *attachment) discard(ctx context.Context, attempt uint64, cause error) e
 }
 
 // move makes one attempt. The record v names the attempt and its blank target.
-func (a *attachment) move(ctx context.Context, v *argonv1.Volume) (err error) {
+func (a *attachment) move(ctx context.Context, v *catalogv1.Volume) (err error) {
 	engine, _ := driver.Engine(v.GetMove().GetStore())
 	target, err := a.env.Stores.Attach(ctx, volume.AttachRequest{
 		Store: engine, VolumeID: a.id, MachineID: a.machineID, Epoch: a.epoch, MoveAttempt: v.GetMove().GetAttempt(), GuestRuns: true,
@@ -146,7 +147,7 @@ func (a *attachment) move(ctx context.Context, v *argonv1.Volume) (err error) {
 
 // whileCurrent returns a context that is canceled if the attempt in the given record is withdrawn or
 // its target is damaged. The caller must call stop.
-func (a *attachment) whileCurrent(ctx context.Context, started *argonv1.Volume) (_ context.Context, stop func()) {
+func (a *attachment) whileCurrent(ctx context.Context, started *catalogv1.Volume) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
@@ -170,7 +171,7 @@ func (a *attachment) whileCurrent(ctx context.Context, started *argonv1.Volume) 
 }
 
 // checkTarget returns an error unless the attempt is current and its target is fully redundant.
-func checkTarget(v *argonv1.Volume, attempt uint64) error {
+func checkTarget(v *catalogv1.Volume, attempt uint64) error {
 	if err := volume.CheckMoveAttempt(v, attempt); err != nil || driver.MoveReady(v) {
 		return err
 	}
@@ -186,7 +187,7 @@ func (a *attachment) commit(ctx context.Context, move *argonv1.VolumeMove) error
 	for failures := 1; ; failures++ {
 		var refused error
 		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitGrace)
-		_, err := a.update(bounded, func(v *argonv1.Volume) error {
+		_, err := a.update(bounded, func(v *catalogv1.Volume) error {
 			if refused = nil; driver.StoreName(v) == move.GetStore() {
 				return nil // An earlier try has succeeded.
 			}
@@ -207,8 +208,8 @@ func (a *attachment) commit(ctx context.Context, move *argonv1.VolumeMove) error
 }
 
 // update changes the volume's record in this attachment's epoch.
-func (a *attachment) update(ctx context.Context, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
-	return a.env.Catalog.UpdateVolume(ctx, a.id, func(v *argonv1.Volume) error {
+func (a *attachment) update(ctx context.Context, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
+	return a.env.Catalog.UpdateVolume(ctx, a.id, func(v *catalogv1.Volume) error {
 		if err := volume.Deposed(v, a.epoch); err != nil {
 			return err
 		}

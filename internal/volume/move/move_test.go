@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -29,11 +30,11 @@ type memoryAttachment struct {
 	end context.CancelFunc
 }
 
-func (m memoryAttachment) Done() <-chan struct{}         { return m.ctx.Done() }
-func (m memoryAttachment) Err() error                    { return m.ctx.Err() }
-func (m memoryAttachment) Detach(context.Context) error  { m.end(); return nil }
-func (m memoryAttachment) Abandon()                      { m.end() }
-func (m memoryAttachment) Status() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} }
+func (m memoryAttachment) Done() <-chan struct{}          { return m.ctx.Done() }
+func (m memoryAttachment) Err() error                     { return m.ctx.Err() }
+func (m memoryAttachment) Detach(context.Context) error   { m.end(); return nil }
+func (m memoryAttachment) Abandon()                       { m.end() }
+func (m memoryAttachment) Status() *argonv1.PrimaryStatus { return &argonv1.PrimaryStatus{} }
 
 func (m memoryAttachment) Promise(context.Context, time.Duration) error { return nil }
 
@@ -54,7 +55,7 @@ type fixture struct {
 
 func newFixture(t *testing.T, seed uint64) *fixture {
 	f := &fixture{Records: storetest.NewRecords(), source: volumetest.New(testSize, seed), target: volumetest.New(testSize, seed)}
-	f.Put(&argonv1.Volume{Meta: &argonv1.Meta{Id: "v"}, SizeBytes: testSize, Epoch: 1, Replicas: []*argonv1.Replica{{Id: 1}}})
+	f.Put(&catalogv1.Volume{Meta: &argonv1.Meta{Id: "v"}, SizeBytes: testSize, Epoch: 1, Replicas: []*argonv1.Replica{{Id: 1}}})
 	attacher := &Attacher{Stores: f, Catalog: f, View: f, Note: func(string, volume.Note) {}}
 	f.attached, _ = attacher.Attach(t.Context(), volume.AttachRequest{VolumeID: "v"})
 	t.Cleanup(func() {
@@ -74,7 +75,7 @@ func (f *fixture) Attach(_ context.Context, req volume.AttachRequest) (volume.At
 	return m, nil
 }
 
-func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	v, err := f.Records.UpdateVolume(ctx, id, change)
 	if record.External(v) && f.loseReply.Swap(false) {
 		return nil, errors.New("connection lost")
@@ -83,7 +84,7 @@ func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*argo
 }
 
 func (f *fixture) requestMove(attempt uint64) {
-	f.Change("v", func(v *argonv1.Volume) {
+	f.Change("v", func(v *catalogv1.Volume) {
 		v.Move = &argonv1.VolumeMove{Store: "big", Attempt: attempt}
 		v.RbdImages = []*argonv1.RbdImage{{Store: "big", State: argonv1.RbdImageState_RBD_IMAGE_STATE_READY}}
 	})
@@ -149,7 +150,7 @@ func TestFailedMoveKeepsSource(t *testing.T) {
 			f.target.Stall()
 			f.requestMove(0)
 			synctest.Wait()
-			f.Change("v", func(v *argonv1.Volume) { driver.CancelMove(v, time.Now()) })
+			f.Change("v", func(v *catalogv1.Volume) { driver.CancelMove(v, time.Now()) })
 			f.target.Resume()
 		},
 	} {

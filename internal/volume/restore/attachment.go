@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
@@ -26,16 +27,16 @@ import (
 // matches volume.ErrDamaged if data is missing or corrupt. Any other error is transient.
 type Source interface {
 	// Map returns one bit for each MiB of a range, lowest bit first. A clear bit means all zeros.
-	Map(ctx context.Context, v *argonv1.Volume, off, length int64) ([]byte, error)
+	Map(ctx context.Context, v *catalogv1.Volume, off, length int64) ([]byte, error)
 	// ReadChunk reads one MiB, or less at the end of the blob.
-	ReadChunk(ctx context.Context, v *argonv1.Volume, p []byte, off int64) error
+	ReadChunk(ctx context.Context, v *catalogv1.Volume, p []byte, off int64) error
 }
 
 // Catalog stores the volume records.
 type Catalog interface {
 	volume.Catalog
 	// GetVolume returns a volume's current record.
-	GetVolume(ctx context.Context, id string) (*argonv1.Volume, error)
+	GetVolume(ctx context.Context, id string) (*catalogv1.Volume, error)
 }
 
 // Attacher attaches volumes and carries out their restores. It is safe for concurrent use.
@@ -77,7 +78,7 @@ func (s *Attacher) Attach(ctx context.Context, req volume.AttachRequest) (volume
 	return s.wrap(context.WithoutCancel(ctx), inner, v), nil
 }
 
-func (s *Attacher) wrap(ctx context.Context, inner volume.Attachment, v *argonv1.Volume) *attachment {
+func (s *Attacher) wrap(ctx context.Context, inner volume.Attachment, v *catalogv1.Volume) *attachment {
 	s.once.Do(func() {
 		s.background, s.demand = make(semaphore, sharedSlots), make(semaphore, sharedSlots)
 		s.buffers.New = func() any { return new([chunkSize]byte) }
@@ -105,7 +106,7 @@ func (s *Attacher) wrap(ctx context.Context, inner volume.Attachment, v *argonv1
 type attachment struct {
 	volume.Attachment
 	env      *Attacher
-	record   *argonv1.Volume // as of the start of the epoch
+	record   *catalogv1.Volume // as of the start of the epoch
 	progress *progress
 	finished atomic.Bool
 
@@ -177,7 +178,7 @@ func (a *attachment) Promise(ctx context.Context, d time.Duration) error {
 }
 
 // Status implements volume.Attachment.
-func (a *attachment) Status() *argonv1.VolumeStatus {
+func (a *attachment) Status() *argonv1.PrimaryStatus {
 	status := a.Attachment.Status()
 	serving := status.GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING
 	if err := a.progress.problem(); err != nil && serving && a.waiting.Load() > 0 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 )
@@ -73,16 +74,16 @@ func (a *attachment) commit(last, next update) error {
 		return nil
 	}
 	if err := a.do(&volume.Request{Op: volume.OpFlush}); err != nil {
-		return errors.Join(err, a.write(func(v *argonv1.Volume) { v.Restore.Problem = describe(err) }))
+		return errors.Join(err, a.write(func(v *catalogv1.Volume) { v.Restore.Problem = describe(err) }))
 	}
 	return a.write(next.apply)
 }
 
 // write changes the volume's record in this attachment's epoch.
-func (a *attachment) write(change func(*argonv1.Volume)) error {
+func (a *attachment) write(change func(*catalogv1.Volume)) error {
 	ctx, cancel := context.WithTimeout(a.ctx, commitTimeout)
 	defer cancel()
-	_, err := a.env.Catalog.UpdateVolume(ctx, a.record.GetMeta().GetId(), func(v *argonv1.Volume) error {
+	_, err := a.env.Catalog.UpdateVolume(ctx, a.record.GetMeta().GetId(), func(v *catalogv1.Volume) error {
 		if err := volume.Deposed(v, a.record.GetEpoch()); err != nil {
 			return err
 		}

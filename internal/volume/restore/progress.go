@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -37,7 +37,7 @@ type failure struct {
 	err       error
 }
 
-func newProgress(v *argonv1.Volume) *progress {
+func newProgress(v *catalogv1.Volume) *progress {
 	r := v.GetRestore()
 	p := &progress{
 		layout: layoutOf(r), windows: map[int64]*windowMap{}, committed: make(chan struct{}),

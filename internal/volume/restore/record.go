@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -85,7 +86,7 @@ type update struct {
 	damaged, complete bool
 }
 
-func (u update) apply(v *argonv1.Volume) {
+func (u update) apply(v *catalogv1.Volume) {
 	r := v.GetRestore()
 	r.Filled, r.DoneBytes, r.Problem, r.Damaged = u.filled, min(u.doneBytes, r.GetBlob().GetDataBytes()), u.problem, u.damaged
 	v.LostRanges = nil
@@ -99,7 +100,7 @@ func (u update) apply(v *argonv1.Volume) {
 
 // Abort ends the restore in a record that may be outdated, and lists the unfilled segments as lost. The
 // restore must not resume, because clients may have written to those segments.
-func Abort(v *argonv1.Volume) {
+func Abort(v *catalogv1.Volume) {
 	p := newProgress(v)
 	for s := range p.units(volume.Range{End: p.size}, p.segmentSize) {
 		if !p.isFilled(s) {

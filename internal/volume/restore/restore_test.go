@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
@@ -46,14 +47,14 @@ func newFixture(t *testing.T, size uint64) *fixture {
 	return f
 }
 
-func newRecord(id string, size uint64) *argonv1.Volume {
-	return &argonv1.Volume{
+func newRecord(id string, size uint64) *catalogv1.Volume {
+	return &catalogv1.Volume{
 		Meta: &argonv1.Meta{Id: id}, SizeBytes: max(size, testSize),
 		Restore: &argonv1.VolumeRestore{Blob: &argonv1.BackupBlob{SizeBytes: size, DataBytes: 4 * chunkSize}},
 	}
 }
 
-func (f *fixture) Map(ctx context.Context, _ *argonv1.Volume, off, _ int64) ([]byte, error) {
+func (f *fixture) Map(ctx context.Context, _ *catalogv1.Volume, off, _ int64) ([]byte, error) {
 	data := make([]byte, windowSize/chunkSize/8)
 	if off > 0 {
 		return data, nil
@@ -62,12 +63,12 @@ func (f *fixture) Map(ctx context.Context, _ *argonv1.Volume, off, _ int64) ([]b
 	return data, f.step(ctx, "map", off)
 }
 
-func (f *fixture) ReadChunk(ctx context.Context, _ *argonv1.Volume, p []byte, off int64) error {
+func (f *fixture) ReadChunk(ctx context.Context, _ *catalogv1.Volume, p []byte, off int64) error {
 	copy(p, f.backup[off:])
 	return f.step(ctx, "download", off)
 }
 
-func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	if err := f.step(ctx, "commit", 0); err != nil {
 		return nil, err
 	}
@@ -76,7 +77,7 @@ func (f *fixture) UpdateVolume(ctx context.Context, id string, change func(*argo
 }
 
 func (f *fixture) Attach(_ context.Context, req volume.AttachRequest) (volume.Attachment, error) {
-	f.Change(req.VolumeID, func(v *argonv1.Volume) { v.Epoch++ })
+	f.Change(req.VolumeID, func(v *catalogv1.Volume) { v.Epoch++ })
 	m := memoryAttachment{MemDevice: f.device, f: f, ready: make(chan struct{})}
 	m.Context, m.end = context.WithCancel(context.Background())
 	close(m.ready)
@@ -107,7 +108,7 @@ func (f *fixture) failDownload(err error) (repair func()) {
 // finish waits for the restore, and checks the volume's durable content.
 func (f *fixture) finish(t *testing.T, want []byte) {
 	t.Helper()
-	f.Await(t, "v", func(v *argonv1.Volume) bool { return v.GetRestore() == nil })
+	f.Await(t, "v", func(v *catalogv1.Volume) bool { return v.GetRestore() == nil })
 	if f.device.PowerCut(); !bytes.Equal(f.device.Bytes(), want) {
 		t.Fatal("the volume differs from the backup with the acknowledged writes")
 	}
@@ -125,8 +126,8 @@ func (m memoryAttachment) Ready() <-chan struct{}       { return m.ready }
 func (m memoryAttachment) Detach(context.Context) error { m.end(); return nil }
 func (m memoryAttachment) Abandon()                     { m.end() }
 
-func (m memoryAttachment) Status() *argonv1.VolumeStatus {
-	return &argonv1.VolumeStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
+func (m memoryAttachment) Status() *argonv1.PrimaryStatus {
+	return &argonv1.PrimaryStatus{Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING}
 }
 
 func (m memoryAttachment) Submit(r *volume.Request) {
@@ -223,7 +224,7 @@ func TestRequestsWaitForFailedChunk(t *testing.T) {
 
 func TestAllowDamage(t *testing.T) {
 	f := newFixture(t, 1<<40)
-	f.Change("v", func(v *argonv1.Volume) { v.Restore.AllowDamage = true })
+	f.Change("v", func(v *catalogv1.Volume) { v.Restore.AllowDamage = true })
 	f.failDownload(volume.ErrDamaged)
 	want := bytes.Clone(f.backup)
 	clear(want[chunkSize:][:chunkSize])
@@ -243,7 +244,7 @@ func TestDeposedPrimaryRecordsNothing(t *testing.T) {
 		f.failDownload(nil)
 		f.device.Stall()
 		a := f.attach(t, "v")
-		f.Change("v", func(v *argonv1.Volume) { v.Epoch++ })
+		f.Change("v", func(v *catalogv1.Volume) { v.Epoch++ })
 		f.device.Resume()
 		if <-a.Done(); f.Volume("v").GetRestore() == nil {
 			t.Error("a deposed primary finished the restore")

@@ -12,30 +12,30 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 )
 
 // Records is an in-memory implementation of the catalog and view that stores use. It is safe for
 // concurrent use.
 type Records struct {
 	mu      sync.Mutex
-	volumes map[string]*argonv1.Volume
+	volumes map[string]*catalogv1.Volume
 	changed chan struct{}
 }
 
 // NewRecords returns an empty Records.
 func NewRecords() *Records {
-	return &Records{volumes: map[string]*argonv1.Volume{}, changed: make(chan struct{})}
+	return &Records{volumes: map[string]*catalogv1.Volume{}, changed: make(chan struct{})}
 }
 
 // Put adds or replaces a record.
-func (r *Records) Put(v *argonv1.Volume) {
+func (r *Records) Put(v *catalogv1.Volume) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.put(v)
 }
 
-func (r *Records) put(v *argonv1.Volume) {
+func (r *Records) put(v *catalogv1.Volume) {
 	v.Meta.Revision++
 	r.volumes[v.GetMeta().GetId()] = v
 	close(r.changed)
@@ -43,7 +43,7 @@ func (r *Records) put(v *argonv1.Volume) {
 }
 
 // UpdateVolume applies change to a record, unless change returns an error.
-func (r *Records) UpdateVolume(_ context.Context, id string, change func(*argonv1.Volume) error) (*argonv1.Volume, error) {
+func (r *Records) UpdateVolume(_ context.Context, id string, change func(*catalogv1.Volume) error) (*catalogv1.Volume, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.volumes[id] == nil {
@@ -58,7 +58,7 @@ func (r *Records) UpdateVolume(_ context.Context, id string, change func(*argonv
 }
 
 // Await waits until a volume's record meets a condition, and returns that record.
-func (r *Records) Await(t testing.TB, id string, condition func(*argonv1.Volume) bool) *argonv1.Volume {
+func (r *Records) Await(t testing.TB, id string, condition func(*catalogv1.Volume) bool) *catalogv1.Volume {
 	t.Helper()
 	deadline := time.After(4 * timeout)
 	for {
@@ -75,20 +75,20 @@ func (r *Records) Await(t testing.TB, id string, condition func(*argonv1.Volume)
 }
 
 // Change is like UpdateVolume, for a change that cannot fail.
-func (r *Records) Change(id string, change func(*argonv1.Volume)) {
-	_, _ = r.UpdateVolume(context.Background(), id, func(v *argonv1.Volume) error {
+func (r *Records) Change(id string, change func(*catalogv1.Volume)) {
+	_, _ = r.UpdateVolume(context.Background(), id, func(v *catalogv1.Volume) error {
 		change(v)
 		return nil
 	})
 }
 
 // GetVolume returns a volume's record.
-func (r *Records) GetVolume(_ context.Context, id string) (*argonv1.Volume, error) {
+func (r *Records) GetVolume(_ context.Context, id string) (*catalogv1.Volume, error) {
 	return r.Volume(id), nil
 }
 
 // Volume returns a volume's record, or nil if there is none.
-func (r *Records) Volume(id string) *argonv1.Volume {
+func (r *Records) Volume(id string) *catalogv1.Volume {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return proto.CloneOf(r.volumes[id])

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -64,7 +65,7 @@ type External struct {
 	// Open opens the store. It is called again to simulate a restart.
 	Open func(t *testing.T, records *Records) volume.Attacher
 	// Create completes the record of a new volume, adds it to records, and creates the volume.
-	Create func(t *testing.T, records *Records, v *argonv1.Volume)
+	Create func(t *testing.T, records *Records, v *catalogv1.Volume)
 	// SetFull makes the store run out of space, or gives it space again.
 	SetFull func(t *testing.T, full bool)
 }
@@ -104,8 +105,8 @@ type subject struct {
 	setFull        func(bool)
 }
 
-func newVolume() *argonv1.Volume {
-	return &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size}
+func newVolume() *catalogv1.Volume {
+	return &catalogv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: size}
 }
 
 func (s *subject) must(err error) {
@@ -128,7 +129,7 @@ func (s *subject) createReplica() {
 	s.w.Records.Put(v)
 }
 
-func (s *subject) record() *argonv1.Volume { return s.w.Records.Volume(volumeID) }
+func (s *subject) record() *catalogv1.Volume { return s.w.Records.Volume(volumeID) }
 
 func (s *subject) attach() volume.Attachment {
 	s.Helper()
@@ -322,7 +323,7 @@ func (s *subject) growth() {
 	s.create()
 	a := s.attach()
 	s.must(s.do(a, write(size-512, repeatByte('a', 512))))
-	_, err := s.w.Records.UpdateVolume(s.Context(), volumeID, func(v *argonv1.Volume) error {
+	_, err := s.w.Records.UpdateVolume(s.Context(), volumeID, func(v *catalogv1.Volume) error {
 		v.DesiredSizeBytes = 2 * size
 		return nil
 	})

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
@@ -29,19 +30,19 @@ const diskBytes = 100 << 30
 // stub implements the agent's lease gate, disk measurements, ports, networks and cloud-init seeds.
 type stub struct{}
 
-func (stub) Allowed(int64) bool             { return true }
-func (stub) Disks() []*argonv1.Disk         { return []*argonv1.Disk{{}} }
-func (stub) Retire(string) error            { return nil }
-func (stub) Close(string)                   {}
-func (stub) Release(*argonv1.Machine) error { return nil }
+func (stub) Allowed(int64) bool               { return true }
+func (stub) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
+func (stub) Retire(string) error              { return nil }
+func (stub) Close(string)                     {}
+func (stub) Release(*catalogv1.Machine) error { return nil }
 
-func (stub) Write(context.Context, string, *argonv1.Machine) (string, error) { return "", nil }
+func (stub) Write(context.Context, string, *catalogv1.Machine) (string, error) { return "", nil }
 
-func (stub) Open(context.Context, *argonv1.Machine, string) ([]hypervisor.Port, error) {
+func (stub) Open(context.Context, *catalogv1.Machine, string) ([]hypervisor.Port, error) {
 	return nil, nil
 }
 
-func (stub) Plug(*argonv1.Machine, *argonv1.NetworkInterface, hypervisor.NetworkKind) (hypervisor.Network, error) {
+func (stub) Plug(*catalogv1.Machine, *argonv1.NetworkInterface, hypervisor.NetworkKind) (hypervisor.Network, error) {
 	return hypervisor.Network{}, nil
 }
 
@@ -140,12 +141,12 @@ type standby struct {
 	end         func()
 }
 
-func (s *standby) Ready() <-chan struct{}        { return s.ready }
-func (s *standby) Done() <-chan struct{}         { return s.done }
-func (s *standby) Err() error                    { return nil }
-func (s *standby) Abandon()                      { s.end() }
-func (s *standby) Detach(context.Context) error  { s.end(); return nil }
-func (s *standby) Status() *argonv1.VolumeStatus { return &argonv1.VolumeStatus{} }
+func (s *standby) Ready() <-chan struct{}         { return s.ready }
+func (s *standby) Done() <-chan struct{}          { return s.done }
+func (s *standby) Err() error                     { return nil }
+func (s *standby) Abandon()                       { s.end() }
+func (s *standby) Detach(context.Context) error   { s.end(); return nil }
+func (s *standby) Status() *argonv1.PrimaryStatus { return &argonv1.PrimaryStatus{} }
 
 // registry implements image.Apps. Every reference exists, and every file is a valid app image.
 type registry struct{}

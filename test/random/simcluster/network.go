@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
@@ -91,7 +92,7 @@ func (m directMirror) Attach(ctx context.Context, req volume.AttachRequest) (vol
 }
 
 func (m directMirror) Dial(
-	ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64,
+	ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, epoch uint64,
 ) (mirror.Link, wire.Info, error) {
 	other := m.cluster.servers[r.GetServerId()].daemon.Load()
 	if other.running.Err() != nil {
@@ -108,7 +109,7 @@ type images struct {
 	cluster *Cluster
 }
 
-func (s images) Fetch(_ context.Context, i *argonv1.Image, from []*argonv1.Server, _ func(int64, int64)) error {
+func (s images) Fetch(_ context.Context, i *catalogv1.Image, from []*argonv1.Server, _ func(int64, int64)) error {
 	id := i.GetMeta().GetId()
 	for _, server := range from {
 		source := s.cluster.servers[server.GetMeta().GetId()].daemon.Load().images

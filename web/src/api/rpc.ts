@@ -17,7 +17,6 @@ import { SecretService } from "@/gen/argon/v1/secret_service_pb";
 import { ServerService } from "@/gen/argon/v1/server_service_pb";
 import { ShareService } from "@/gen/argon/v1/share_service_pb";
 import { SnapshotService } from "@/gen/argon/v1/snapshot_service_pb";
-import { StoreService } from "@/gen/argon/v1/store_service_pb";
 import { TaskService } from "@/gen/argon/v1/task_service_pb";
 import { VolumeService } from "@/gen/argon/v1/volume_service_pb";
 import { WatchService } from "@/gen/argon/v1/watch_service_pb";
@@ -43,7 +42,6 @@ export const rpc = {
   server: ServerService.method,
   share: ShareService.method,
   snapshot: SnapshotService.method,
-  store: StoreService.method,
   task: TaskService.method,
   volume: VolumeService.method,
   watch: WatchService.method,

@@ -3,22 +3,22 @@ import { backOff, errorText, pinned, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { hasRoles, refreshIdentity } from "@/api/session";
 import { type Project } from "@/gen/argon/v1/access_pb";
-import { type AppView } from "@/gen/argon/v1/app_service_pb";
+import { type App } from "@/gen/argon/v1/app_pb";
 import { type CheckpointView } from "@/gen/argon/v1/checkpoint_service_pb";
 import { type StatusResponse } from "@/gen/argon/v1/cluster_service_pb";
 import { type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
 import { type FirewallRule } from "@/gen/argon/v1/firewall_pb";
 import { type FloatingIP } from "@/gen/argon/v1/floating_ip_pb";
 import { type Image } from "@/gen/argon/v1/image_pb";
-import { type MachineView } from "@/gen/argon/v1/machine_service_pb";
+import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
 import { type Network } from "@/gen/argon/v1/network_pb";
 import { type Secret } from "@/gen/argon/v1/secret_pb";
 import { type ServerView } from "@/gen/argon/v1/server_service_pb";
-import { type ShareView } from "@/gen/argon/v1/share_service_pb";
-import { type StoreView } from "@/gen/argon/v1/store_service_pb";
+import { type Share } from "@/gen/argon/v1/share_service_pb";
+import { type Store } from "@/gen/argon/v1/store_pb";
 import { type Task } from "@/gen/argon/v1/task_service_pb";
-import { type VolumeView } from "@/gen/argon/v1/volume_service_pb";
+import { type Volume } from "@/gen/argon/v1/volume_pb";
 import { type WatchClusterResponse } from "@/gen/argon/v1/watch_service_pb";
 import { compare } from "@/lib/format";
 import { currentProject } from "@/lib/router";
@@ -35,18 +35,21 @@ export interface Named {
   pin: string;
 }
 
-/** A watched object: the catalog record, and the view with the fields that the server derives from it. */
+/** A watched object. Only servers and checkpoints have a view that differs from the record. */
 export interface Entry<View, Rec> extends Named {
   view: View;
   record: Rec;
+  /** The server sets the status of every resource. */
+  status: "status" extends keyof Rec ? NonNullable<Rec["status"]> : never;
 }
 
 /** The live objects of one kind. Changes become visible together when they are published. */
-class Collection<View, Rec extends { meta?: Meta }> {
+class Collection<View, Rec extends { meta?: Meta; status?: unknown }> {
   private staged = new Map<string, Entry<View, Rec>>();
   private dirty = false;
   private published = signal(new Map(this.staged));
   private sorted = computed(() => [...this.published.value.values()].sort((a, b) => compare(a.name, b.name)));
+  private byName = computed(() => new Map(this.all.map((entry) => [`${entry.project}/${entry.name}`, entry])));
 
   constructor(
     private catalogKind: string,
@@ -71,7 +74,7 @@ class Collection<View, Rec extends { meta?: Meta }> {
   }
 
   find(name: string, project = "default") {
-    return this.all.find((entry) => entry.name === name && entry.project === project);
+    return this.byName.value.get(`${project}/${name}`);
   }
 
   put(id: string, view: View) {
@@ -85,6 +88,7 @@ class Collection<View, Rec extends { meta?: Meta }> {
       meta,
       view,
       record,
+      status: record.status as Entry<View, Rec>["status"],
     });
     this.dirty = true;
   }
@@ -106,10 +110,10 @@ class Collection<View, Rec extends { meta?: Meta }> {
 
 /** Every object that the user may read, by the cases of WatchedObject.view. */
 export const live = {
-  machine: new Collection("machine", (v: MachineView) => v.machine),
-  app: new Collection("app", (v: AppView) => v.app),
-  share: new Collection("app", (v: ShareView) => v),
-  volume: new Collection("volume", (v: VolumeView) => v.volume),
+  machine: new Collection("machine", (v: Machine) => v),
+  app: new Collection("app", (v: App) => v),
+  share: new Collection("app", (v: Share) => v),
+  volume: new Collection("volume", (v: Volume) => v),
   image: new Collection("image", (v: Image) => v),
   checkpoint: new Collection("checkpoint", (v: CheckpointView) => v.checkpoint),
   network: new Collection("network", (v: Network) => v),
@@ -117,7 +121,7 @@ export const live = {
   firewallRule: new Collection("firewall-rule", (v: FirewallRule) => v),
   secret: new Collection("secret", (v: Secret) => v),
   server: new Collection("server", (v: ServerView) => v.server),
-  store: new Collection("store", (v: StoreView) => v.store),
+  store: new Collection("store", (v: Store) => v),
   project: new Collection("project", (v: Project) => v),
   task: new Collection("task", (v: Task) => v),
 };

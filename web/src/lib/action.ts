@@ -78,17 +78,17 @@ export interface Action {
 /** Actions, with falsy entries for the actions that do not apply. */
 export type Actions = (Action | false | undefined)[];
 
-interface UnaryAction<I extends DescMessage, O extends DescMessage> extends Omit<Action, "run" | "method"> {
+export interface UnaryAction<Request, Response> extends Omit<Action, "run" | "method"> {
   /** Keeps the action on the object that the user chose, even if its name is reused while the dialog is open. */
   pin?: string;
-  request(values: Values, submission: Submission): MessageInitShape<I> | Promise<MessageInitShape<I>>;
-  done?(response: MessageShape<O>, values: Values): ComponentChildren | void;
+  request(values: Values, submission: Submission): Request | Promise<Request>;
+  done?(response: Response, values: Values): ComponentChildren | void;
 }
 
 /** Defines an action that calls one RPC. */
 export function action<I extends DescMessage, O extends DescMessage>(
   method: DescMethodUnary<I, O>,
-  spec: NoInfer<UnaryAction<I, O>>,
+  spec: NoInfer<UnaryAction<MessageInitShape<I>, MessageShape<O>>>,
 ): Action {
   return {
     ...spec,

@@ -5,15 +5,16 @@ import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
 import { AccessScope } from "@/gen/argon/v1/permission_pb";
-import { type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
+import { type DeleteResourceRequest, type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
 import { kind as kindOption } from "@/gen/argon/v1/rules_pb";
-import { action, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { action, type Field, nameField, on, removal, type UnaryAction, type Values } from "@/lib/action";
 import { useQuery } from "@/lib/hooks";
 
 type Case = NonNullable<Resource["kind"]["case"]>;
 type Kinds = { [K in Case]: Extract<Resource["kind"], { case: K }>["value"] };
 type ResourceInit = MessageInitShape<typeof ResourceSchema>;
 type Inits = { [K in Case]: Extract<ResourceInit["kind"], { case: K }>["value"] };
+type Fields<M> = Partial<Omit<M, "$typeName" | "$unknown">>;
 
 interface Form<K extends Case> {
   /** The CLI's command group, such as "device-pool". */
@@ -29,23 +30,60 @@ interface Form<K extends Case> {
   spec(values: Values): Inits[K]["spec"];
 }
 
+/** The writable fields of a resource. An update fails if it has an outdated revision. */
+type Draft<K extends Case> = Fields<Meta> & { name: string; spec?: Inits[K]["spec"] };
+
+/** An update. Its paths are within the spec, and may be omitted if it sets only the spec's populated fields. */
+type Change<K extends Case> = Draft<K> & { paths?: string[]; removeLabels?: string[]; newName?: string };
+
 const kindOf = (field: Case) => getOption(ResourceSchema.field[field].message!, kindOption);
+const reading = <M>(field: Case, method: M) => ({ ...method, requires: kindOf(field).read });
+/** Returns a standard method that requires a kind's write permission. */
+export const writing = <M>(field: Case, method: M) => ({ ...method, requires: kindOf(field).write });
+const wrap = <K extends Case>(field: K, { spec, ...meta }: Draft<K>) =>
+  ({ kind: { case: field, value: { meta, spec } } }) as ResourceInit;
+
+export const getAction = <K extends Case>(field: K, spec: UnaryAction<{ name: string }, Kinds[K]>) =>
+  action(reading(field, rpc.resource.getResource), {
+    ...spec,
+    request: async (...input) => ({ ...(await spec.request(...input)), kind: kindOf(field).name }),
+    done: (r, v) => spec.done?.(r.resource?.kind.value as Kinds[K], v),
+  });
+
+export const createAction = <K extends Case>(field: K, spec: UnaryAction<Draft<K>, unknown>) =>
+  action(writing(field, rpc.resource.createResource), {
+    ...spec,
+    request: async (...input) => ({ resource: wrap(field, await spec.request(...input)) }),
+  });
+
+export const updateAction = <K extends Case>(field: K, spec: UnaryAction<Change<K>, unknown>) =>
+  action(writing(field, rpc.resource.updateResource), {
+    ...spec,
+    async request(...input) {
+      const { paths = [], removeLabels = [], newName, ...draft } = await spec.request(...input);
+      const labels = [...Object.keys(draft.labels ?? {}), ...removeLabels];
+      const mask = [...paths.map((path) => `spec.${path}`), ...labels.map((key) => `meta.labels.${key}`)];
+      if (draft.deletionProtection !== undefined) mask.push("meta.deletion_protection");
+      return { resource: wrap(field, draft), updateMask: { paths: mask }, newName };
+    },
+  });
+
+export const deleteAction = (field: Case, spec: UnaryAction<Fields<DeleteResourceRequest>, unknown>) =>
+  action(writing(field, rpc.resource.deleteResource), {
+    ...spec,
+    request: async (...input) => ({ ...(await spec.request(...input)), kind: kindOf(field).name }),
+  });
 
 /** Lists the resources of one kind. */
 export function useResources<K extends Case>(field: K, options: { refreshMs?: number; project?: string }) {
-  const { name: kind, read } = kindOf(field);
-  const list = useMemo(() => ({ ...rpc.resource.listResources, requires: read }), [field]);
-  const { data, error } = useQuery(list, { kind }, options);
+  const list = useMemo(() => reading(field, rpc.resource.listResources), [field]);
+  const { data, error } = useQuery(list, { kind: kindOf(field).name }, options);
   return { rows: data?.resources.map((r) => r.kind.value as Kinds[K]), error };
 }
 
 /** Binds the standard methods to one kind, and returns its list and its actions. */
 export function resourceKind<K extends Case>(field: K, form: Form<K>) {
-  const { name: kind, read, write } = kindOf(field);
-  const reading = <M>(method: M) => ({ ...method, requires: read });
-  const writing = <M>(method: M) => ({ ...method, requires: write });
-  const wrap = (meta: { name: string; revision?: bigint }, spec: Inits[K]["spec"]) =>
-    ({ kind: { case: field, value: { meta, spec } } }) as ResourceInit;
+  const { name: kind, write } = kindOf(field);
   const subject = (meta: Meta) => ({
     ...pinned(kind, meta),
     project: write?.scope === AccessScope.PROJECT ? meta.project || "default" : undefined,
@@ -57,28 +95,24 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
     spec: Form<K>["spec"],
     flags?: Form<K>["createFlags"],
   ) =>
-    action(writing(rpc.resource.updateResource), {
+    updateAction(field, {
       ...on(subject(meta), label, `${form.command} set`),
       edit: true,
       command: (v) => [...form.command.split(" "), "set", meta.name, ...(flags?.(v) ?? [])],
       fields,
-      request: (v, { changed }) => ({
-        resource: wrap(meta, spec(v)),
-        updateMask: { paths: changed.map((path) => `spec.${path}`) },
-      }),
+      request: (v, { changed }) => ({ name: meta.name, revision: meta.revision, spec: spec(v), paths: changed }),
     });
   return {
     useList: (refreshMs?: number) => useResources(field, { refreshMs }),
     show: ({ meta }: Kinds[K], label: string, render: (current: Kinds[K]) => ComponentChildren) =>
       meta &&
-      action(reading(rpc.resource.getResource), {
+      getAction(field, {
         ...on(subject(meta), label, `${form.command} show`),
         immediate: true,
-        request: () => ({ kind, name: meta.name }),
-        done: (r) => render(r.resource?.kind.value as Kinds[K]),
+        done: render,
       }),
     create: (label: string) =>
-      action(writing(rpc.resource.createResource), {
+      createAction(field, {
         label,
         command: (v) => [
           ...form.command.split(" "),
@@ -86,7 +120,7 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
           ...(form.createFlags?.(v) ?? []),
         ],
         fields: { name: nameField, ...form.fields() },
-        request: (v) => ({ resource: wrap({ name: v.name }, form.spec(v)) }),
+        request: (v) => ({ name: v.name, spec: form.spec(v) }),
       }),
     /** Changes only the given fields. */
     update,
@@ -94,10 +128,9 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
       meta && update(meta, "Edit", form.fields(spec), form.spec, moreFlags),
     remove: ({ meta }: Kinds[K], danger: string) =>
       meta &&
-      action(writing(rpc.resource.deleteResource), {
+      deleteAction(field, {
         ...removal(subject(meta), form.command, danger),
         title: `Remove ${form.noun ?? form.command} ${meta.name}`,
-        request: () => ({ kind, name: meta.name }),
       }),
   };
 }

@@ -4,7 +4,7 @@ import { clusterStatus, live, type Live, recentEvents } from "@/api/store";
 import { ClusterState, type StatusResponse, type Survivability } from "@/gen/argon/v1/cluster_service_pb";
 import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
-import { VolumeHealth } from "@/gen/argon/v1/volume_service_pb";
+import { VolumeHealth } from "@/gen/argon/v1/volume_pb";
 import { count, enumName } from "@/lib/format";
 import { preference } from "@/lib/hooks";
 import { currentProject, href, pathOf } from "@/lib/router";
@@ -29,13 +29,13 @@ const needsAttention = (state: string) => ["warn", "bad"].includes(toneOf(state)
 function health(status: StatusResponse): [Tone, string] {
   if (status.state !== ClusterState.READY)
     return ["bad", `The cluster is not ready: ${status.detail || enumName(ClusterState, status.state)}.`];
-  const volumes = (health: VolumeHealth) => live.volume.visible.filter((v) => v.view.health === health);
+  const volumes = (health: VolumeHealth) => live.volume.visible.filter((v) => v.status.health === health);
   const checks: [unknown[], string, string, Tone][] = [
     [live.server.all.filter((s) => !s.view.alive), "server", "down", "bad"],
     [volumes(VolumeHealth.UNAVAILABLE), "volume", "unavailable", "bad"],
     [volumes(VolumeHealth.DEGRADED), "volume", "degraded", "warn"],
     [
-      live.store.all.filter((s) => needsAttention(enumName(StoreHealth, s.record.status?.health))),
+      live.store.all.filter((s) => needsAttention(enumName(StoreHealth, s.status.health))),
       "store",
       "unhealthy",
       "warn",
@@ -97,7 +97,9 @@ function NextFailure({ of }: { of: Survivability }) {
 }
 
 function Repairs() {
-  const volumes = live.volume.visible.filter((v) => v.view.activity.length || v.view.health === VolumeHealth.DEGRADED);
+  const volumes = live.volume.visible.filter(
+    (v) => v.status.activity.length || v.status.health === VolumeHealth.DEGRADED,
+  );
   const items = [
     ...volumes.map((v) => (
       <li>
@@ -150,7 +152,7 @@ export function OverviewPage() {
         <Stat
           label="Machines"
           to="/machines"
-          states={live.machine.visible.map((m) => enumName(MachineState, m.record.status?.state))}
+          states={live.machine.visible.map((m) => enumName(MachineState, m.status.state))}
           good="running"
         />
         <Stat

@@ -12,7 +12,7 @@ export function useMachineConnection(
   connect: (signal: AbortSignal, onOpen: () => void) => Promise<void>,
 ): string {
   const [status, setStatus] = useState("Connecting…");
-  const { serverId, epoch } = machine.record.assignment ?? {};
+  const { assignedServerId: serverId, assignedEpoch: epoch } = machine.status;
   useAbortable(
     async (abort) => {
       // Every attempt is audited, so repeated failures are retried less and less often.

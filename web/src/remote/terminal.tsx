@@ -73,7 +73,7 @@ export function SerialConsole({ machine }: { machine: Live<"machine"> }) {
     });
   });
   useAbortable((signal) => {
-    if (machine.record.assignment?.serverId) return;
+    if (machine.status.assignedServerId) return;
     // A machine that has never run has no log.
     call(rpc.machine.readConsoleLog, { name }, { project, signal }).then(
       ({ data }) => terminal.write(data),

@@ -28,14 +28,14 @@ const (
 // refer to each other by their IDs in the source cluster. The API never returns this message.
 type BackupDefinition struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Machine *v1.Machine            `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"` // The machine, or the first instance of the app.
+	Machine *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"` // The machine, or the first instance of the app.
 	// Set if the backup has the machine's memory.
-	Checkpoint *v1.Checkpoint `protobuf:"bytes,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	Checkpoint *Checkpoint `protobuf:"bytes,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// The app, or the file server of the share.
-	App      *v1.App         `protobuf:"bytes,3,opt,name=app,proto3" json:"app,omitempty"`
+	App      *App            `protobuf:"bytes,3,opt,name=app,proto3" json:"app,omitempty"`
 	Share    *v1.ShareSpec   `protobuf:"bytes,4,opt,name=share,proto3" json:"share,omitempty"`
-	Volumes  []*v1.Volume    `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	Images   []*v1.Image     `protobuf:"bytes,6,rep,name=images,proto3" json:"images,omitempty"`
+	Volumes  []*Volume       `protobuf:"bytes,5,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Images   []*Image        `protobuf:"bytes,6,rep,name=images,proto3" json:"images,omitempty"`
 	Secrets  []*BackupSecret `protobuf:"bytes,7,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	Networks []*Network      `protobuf:"bytes,8,rep,name=networks,proto3" json:"networks,omitempty"`
 	// The IDs of the app's instances, keyed by their IP addresses.
@@ -92,21 +92,21 @@ func (*BackupDefinition) Descriptor() ([]byte, []int) {
 	return file_argon_catalog_v1_backup_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *BackupDefinition) GetMachine() *v1.Machine {
+func (x *BackupDefinition) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
 	}
 	return nil
 }
 
-func (x *BackupDefinition) GetCheckpoint() *v1.Checkpoint {
+func (x *BackupDefinition) GetCheckpoint() *Checkpoint {
 	if x != nil {
 		return x.Checkpoint
 	}
 	return nil
 }
 
-func (x *BackupDefinition) GetApp() *v1.App {
+func (x *BackupDefinition) GetApp() *App {
 	if x != nil {
 		return x.App
 	}
@@ -120,14 +120,14 @@ func (x *BackupDefinition) GetShare() *v1.ShareSpec {
 	return nil
 }
 
-func (x *BackupDefinition) GetVolumes() []*v1.Volume {
+func (x *BackupDefinition) GetVolumes() []*Volume {
 	if x != nil {
 		return x.Volumes
 	}
 	return nil
 }
 
-func (x *BackupDefinition) GetImages() []*v1.Image {
+func (x *BackupDefinition) GetImages() []*Image {
 	if x != nil {
 		return x.Images
 	}
@@ -251,7 +251,7 @@ type BackupSecret struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Registry      *v1.Registry           `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
+	Registry      *Registry              `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -300,7 +300,7 @@ func (x *BackupSecret) GetValue() []byte {
 	return nil
 }
 
-func (x *BackupSecret) GetRegistry() *v1.Registry {
+func (x *BackupSecret) GetRegistry() *Registry {
 	if x != nil {
 		return x.Registry
 	}
@@ -311,16 +311,16 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x15argon/v1/volume.proto\"\xbb\v\n" +
-	"\x10BackupDefinition\x12+\n" +
-	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x124\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1aargon/catalog/v1/app.proto\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x15argon/v1/backup.proto\x1a\x16argon/v1/cluster.proto\x1a\x13argon/v1/meta.proto\x1a\x1cargon/v1/share_service.proto\"\xe3\v\n" +
+	"\x10BackupDefinition\x123\n" +
+	"\amachine\x18\x01 \x01(\v2\x19.argon.catalog.v1.MachineR\amachine\x12<\n" +
 	"\n" +
-	"checkpoint\x18\x02 \x01(\v2\x14.argon.v1.CheckpointR\n" +
-	"checkpoint\x12\x1f\n" +
-	"\x03app\x18\x03 \x01(\v2\r.argon.v1.AppR\x03app\x12)\n" +
-	"\x05share\x18\x04 \x01(\v2\x13.argon.v1.ShareSpecR\x05share\x12*\n" +
-	"\avolumes\x18\x05 \x03(\v2\x10.argon.v1.VolumeR\avolumes\x12'\n" +
-	"\x06images\x18\x06 \x03(\v2\x0f.argon.v1.ImageR\x06images\x128\n" +
+	"checkpoint\x18\x02 \x01(\v2\x1c.argon.catalog.v1.CheckpointR\n" +
+	"checkpoint\x12'\n" +
+	"\x03app\x18\x03 \x01(\v2\x15.argon.catalog.v1.AppR\x03app\x12)\n" +
+	"\x05share\x18\x04 \x01(\v2\x13.argon.v1.ShareSpecR\x05share\x122\n" +
+	"\avolumes\x18\x05 \x03(\v2\x18.argon.catalog.v1.VolumeR\avolumes\x12/\n" +
+	"\x06images\x18\x06 \x03(\v2\x17.argon.catalog.v1.ImageR\x06images\x128\n" +
 	"\asecrets\x18\a \x03(\v2\x1e.argon.catalog.v1.BackupSecretR\asecrets\x125\n" +
 	"\bnetworks\x18\b \x03(\v2\x19.argon.catalog.v1.NetworkR\bnetworks\x12h\n" +
 	"\x12instance_addresses\x18\x15 \x03(\v29.argon.catalog.v1.BackupDefinition.InstanceAddressesEntryR\x11instanceAddresses\x12M\n" +
@@ -347,11 +347,11 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fCoveredIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x01\n" +
 	"\fBackupSecret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x19\n" +
-	"\x05value\x18\x02 \x01(\fB\x03\x80\x01\x01R\x05value\x12.\n" +
-	"\bregistry\x18\x03 \x01(\v2\x12.argon.v1.RegistryR\bregistryB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x05value\x18\x02 \x01(\fB\x03\x80\x01\x01R\x05value\x126\n" +
+	"\bregistry\x18\x03 \x01(\v2\x1a.argon.catalog.v1.RegistryR\bregistryB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_backup_proto_rawDescOnce sync.Once
@@ -372,12 +372,12 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	nil,                      // 2: argon.catalog.v1.BackupDefinition.InstanceAddressesEntry
 	nil,                      // 3: argon.catalog.v1.BackupDefinition.ShareIdsEntry
 	nil,                      // 4: argon.catalog.v1.BackupDefinition.CoveredIdsEntry
-	(*v1.Machine)(nil),       // 5: argon.v1.Machine
-	(*v1.Checkpoint)(nil),    // 6: argon.v1.Checkpoint
-	(*v1.App)(nil),           // 7: argon.v1.App
+	(*Machine)(nil),          // 5: argon.catalog.v1.Machine
+	(*Checkpoint)(nil),       // 6: argon.catalog.v1.Checkpoint
+	(*App)(nil),              // 7: argon.catalog.v1.App
 	(*v1.ShareSpec)(nil),     // 8: argon.v1.ShareSpec
-	(*v1.Volume)(nil),        // 9: argon.v1.Volume
-	(*v1.Image)(nil),         // 10: argon.v1.Image
+	(*Volume)(nil),           // 9: argon.catalog.v1.Volume
+	(*Image)(nil),            // 10: argon.catalog.v1.Image
 	(*Network)(nil),          // 11: argon.catalog.v1.Network
 	(*v1.Settings)(nil),      // 12: argon.v1.Settings
 	(*Project)(nil),          // 13: argon.catalog.v1.Project
@@ -390,15 +390,15 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*BackupPolicy)(nil),     // 20: argon.catalog.v1.BackupPolicy
 	(*v1.Meta)(nil),          // 21: argon.v1.Meta
 	(*v1.BackupSubject)(nil), // 22: argon.v1.BackupSubject
-	(*v1.Registry)(nil),      // 23: argon.v1.Registry
+	(*Registry)(nil),         // 23: argon.catalog.v1.Registry
 }
 var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
-	5,  // 0: argon.catalog.v1.BackupDefinition.machine:type_name -> argon.v1.Machine
-	6,  // 1: argon.catalog.v1.BackupDefinition.checkpoint:type_name -> argon.v1.Checkpoint
-	7,  // 2: argon.catalog.v1.BackupDefinition.app:type_name -> argon.v1.App
+	5,  // 0: argon.catalog.v1.BackupDefinition.machine:type_name -> argon.catalog.v1.Machine
+	6,  // 1: argon.catalog.v1.BackupDefinition.checkpoint:type_name -> argon.catalog.v1.Checkpoint
+	7,  // 2: argon.catalog.v1.BackupDefinition.app:type_name -> argon.catalog.v1.App
 	8,  // 3: argon.catalog.v1.BackupDefinition.share:type_name -> argon.v1.ShareSpec
-	9,  // 4: argon.catalog.v1.BackupDefinition.volumes:type_name -> argon.v1.Volume
-	10, // 5: argon.catalog.v1.BackupDefinition.images:type_name -> argon.v1.Image
+	9,  // 4: argon.catalog.v1.BackupDefinition.volumes:type_name -> argon.catalog.v1.Volume
+	10, // 5: argon.catalog.v1.BackupDefinition.images:type_name -> argon.catalog.v1.Image
 	1,  // 6: argon.catalog.v1.BackupDefinition.secrets:type_name -> argon.catalog.v1.BackupSecret
 	11, // 7: argon.catalog.v1.BackupDefinition.networks:type_name -> argon.catalog.v1.Network
 	2,  // 8: argon.catalog.v1.BackupDefinition.instance_addresses:type_name -> argon.catalog.v1.BackupDefinition.InstanceAddressesEntry
@@ -416,7 +416,7 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	22, // 20: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
 	4,  // 21: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry
 	21, // 22: argon.catalog.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	23, // 23: argon.catalog.v1.BackupSecret.registry:type_name -> argon.v1.Registry
+	23, // 23: argon.catalog.v1.BackupSecret.registry:type_name -> argon.catalog.v1.Registry
 	24, // [24:24] is the sub-list for method output_type
 	24, // [24:24] is the sub-list for method input_type
 	24, // [24:24] is the sub-list for extension type_name
@@ -429,7 +429,12 @@ func file_argon_catalog_v1_backup_proto_init() {
 	if File_argon_catalog_v1_backup_proto != nil {
 		return
 	}
+	file_argon_catalog_v1_app_proto_init()
+	file_argon_catalog_v1_checkpoint_proto_init()
+	file_argon_catalog_v1_image_proto_init()
+	file_argon_catalog_v1_machine_proto_init()
 	file_argon_catalog_v1_records_proto_init()
+	file_argon_catalog_v1_volume_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

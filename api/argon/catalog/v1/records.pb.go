@@ -761,8 +761,8 @@ type Secret struct {
 	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// The last value is the current one. Earlier values are kept while instances use them.
 	Values []*v1.SecretValue `protobuf:"bytes,2,rep,name=values,proto3" json:"values,omitempty"`
-	// Set if the secret holds the password for a container registry. See ImageService.SetRegistry.
-	Registry *v1.Registry `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
+	// Set if the secret holds the password for a container registry.
+	Registry *Registry `protobuf:"bytes,3,opt,name=registry,proto3" json:"registry,omitempty"`
 	// Always unset in the catalog, because the value is encrypted.
 	Spec          *v1.SecretSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -813,7 +813,7 @@ func (x *Secret) GetValues() []*v1.SecretValue {
 	return nil
 }
 
-func (x *Secret) GetRegistry() *v1.Registry {
+func (x *Secret) GetRegistry() *Registry {
 	if x != nil {
 		return x.Registry
 	}
@@ -825,6 +825,87 @@ func (x *Secret) GetSpec() *v1.SecretSpec {
 		return x.Spec
 	}
 	return nil
+}
+
+// Registry describes how a project's images are pulled from a container registry.
+type Registry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The host name, with an optional port.
+	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	// Empty for anonymous access.
+	Username string `protobuf:"bytes,2,opt,name=username,proto3" json:"username,omitempty"`
+	// CA certificates that are trusted for this registry, in addition to the system roots.
+	CaPem string `protobuf:"bytes,3,opt,name=ca_pem,json=caPem,proto3" json:"ca_pem,omitempty"`
+	// Allow plain HTTP, which exposes the password and the images to the network.
+	PlainHttp     bool `protobuf:"varint,4,opt,name=plain_http,json=plainHttp,proto3" json:"plain_http,omitempty"`
+	SkipCheck     bool `protobuf:"varint,5,opt,name=skip_check,json=skipCheck,proto3" json:"skip_check,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Registry) Reset() {
+	*x = Registry{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Registry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Registry) ProtoMessage() {}
+
+func (x *Registry) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Registry.ProtoReflect.Descriptor instead.
+func (*Registry) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Registry) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Registry) GetUsername() string {
+	if x != nil {
+		return x.Username
+	}
+	return ""
+}
+
+func (x *Registry) GetCaPem() string {
+	if x != nil {
+		return x.CaPem
+	}
+	return ""
+}
+
+func (x *Registry) GetPlainHttp() bool {
+	if x != nil {
+		return x.PlainHttp
+	}
+	return false
+}
+
+func (x *Registry) GetSkipCheck() bool {
+	if x != nil {
+		return x.SkipCheck
+	}
+	return false
 }
 
 var File_argon_catalog_v1_records_proto protoreflect.FileDescriptor
@@ -885,12 +966,20 @@ const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\x10verify_scheduled\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fverifyScheduled\x12C\n" +
 	"\x0fprune_scheduled\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0epruneScheduled\x12,\n" +
 	"\x12damaged_backup_ids\x18\x06 \x03(\tR\x10damagedBackupIds\x12!\n" +
-	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xb5\x01\n" +
+	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xbd\x01\n" +
 	"\x06Secret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12-\n" +
-	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\x12.\n" +
-	"\bregistry\x18\x03 \x01(\v2\x12.argon.v1.RegistryR\bregistry\x12(\n" +
-	"\x04spec\x18\x04 \x01(\v2\x14.argon.v1.SecretSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\x126\n" +
+	"\bregistry\x18\x03 \x01(\v2\x1a.argon.catalog.v1.RegistryR\bregistry\x12(\n" +
+	"\x04spec\x18\x04 \x01(\v2\x14.argon.v1.SecretSpecR\x04spec\"\x8f\x01\n" +
+	"\bRegistry\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x1a\n" +
+	"\busername\x18\x02 \x01(\tR\busername\x12\x15\n" +
+	"\x06ca_pem\x18\x03 \x01(\tR\x05caPem\x12\x1d\n" +
+	"\n" +
+	"plain_http\x18\x04 \x01(\bR\tplainHttp\x12\x1d\n" +
+	"\n" +
+	"skip_check\x18\x05 \x01(\bR\tskipCheckB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_records_proto_rawDescOnce sync.Once
@@ -904,7 +993,7 @@ func file_argon_catalog_v1_records_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_records_proto_rawDescData
 }
 
-var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*DevicePool)(nil),            // 0: argon.catalog.v1.DevicePool
 	(*BackupPolicy)(nil),          // 1: argon.catalog.v1.BackupPolicy
@@ -918,55 +1007,55 @@ var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*User)(nil),                  // 9: argon.catalog.v1.User
 	(*BackupTarget)(nil),          // 10: argon.catalog.v1.BackupTarget
 	(*Secret)(nil),                // 11: argon.catalog.v1.Secret
-	(*v1.Meta)(nil),               // 12: argon.v1.Meta
-	(*v1.DevicePoolSpec)(nil),     // 13: argon.v1.DevicePoolSpec
-	(*v1.BackupPolicySpec)(nil),   // 14: argon.v1.BackupPolicySpec
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*v1.GroupSpec)(nil),          // 16: argon.v1.GroupSpec
-	(*v1.NetworkSpec)(nil),        // 17: argon.v1.NetworkSpec
-	(*v1.FirewallRuleSpec)(nil),   // 18: argon.v1.FirewallRuleSpec
-	(*v1.FloatingIPSpec)(nil),     // 19: argon.v1.FloatingIPSpec
-	(*v1.NotifierSpec)(nil),       // 20: argon.v1.NotifierSpec
-	(*v1.Incident)(nil),           // 21: argon.v1.Incident
-	(*v1.ProjectSpec)(nil),        // 22: argon.v1.ProjectSpec
-	(*v1.UserSpec)(nil),           // 23: argon.v1.UserSpec
-	(*v1.OidcIdentity)(nil),       // 24: argon.v1.OidcIdentity
-	(*v1.BackupTargetSpec)(nil),   // 25: argon.v1.BackupTargetSpec
-	(*v1.SecretValue)(nil),        // 26: argon.v1.SecretValue
-	(*v1.Registry)(nil),           // 27: argon.v1.Registry
+	(*Registry)(nil),              // 12: argon.catalog.v1.Registry
+	(*v1.Meta)(nil),               // 13: argon.v1.Meta
+	(*v1.DevicePoolSpec)(nil),     // 14: argon.v1.DevicePoolSpec
+	(*v1.BackupPolicySpec)(nil),   // 15: argon.v1.BackupPolicySpec
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*v1.GroupSpec)(nil),          // 17: argon.v1.GroupSpec
+	(*v1.NetworkSpec)(nil),        // 18: argon.v1.NetworkSpec
+	(*v1.FirewallRuleSpec)(nil),   // 19: argon.v1.FirewallRuleSpec
+	(*v1.FloatingIPSpec)(nil),     // 20: argon.v1.FloatingIPSpec
+	(*v1.NotifierSpec)(nil),       // 21: argon.v1.NotifierSpec
+	(*v1.Incident)(nil),           // 22: argon.v1.Incident
+	(*v1.ProjectSpec)(nil),        // 23: argon.v1.ProjectSpec
+	(*v1.UserSpec)(nil),           // 24: argon.v1.UserSpec
+	(*v1.OidcIdentity)(nil),       // 25: argon.v1.OidcIdentity
+	(*v1.BackupTargetSpec)(nil),   // 26: argon.v1.BackupTargetSpec
+	(*v1.SecretValue)(nil),        // 27: argon.v1.SecretValue
 	(*v1.SecretSpec)(nil),         // 28: argon.v1.SecretSpec
 }
 var file_argon_catalog_v1_records_proto_depIdxs = []int32{
-	12, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
-	13, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
-	12, // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	14, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	15, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
-	12, // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
-	16, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	12, // 7: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
-	17, // 8: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
-	12, // 9: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
-	18, // 10: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
-	12, // 11: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
-	19, // 12: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
+	13, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
+	14, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
+	13, // 2: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	15, // 3: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	16, // 4: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
+	13, // 5: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
+	17, // 6: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	13, // 7: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
+	18, // 8: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
+	13, // 9: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
+	19, // 10: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
+	13, // 11: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
+	20, // 12: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
 	6,  // 13: argon.catalog.v1.FloatingIP.pending_releases:type_name -> argon.catalog.v1.FloatingIPRelease
-	12, // 14: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
-	20, // 15: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
-	21, // 16: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
-	15, // 17: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
-	12, // 18: argon.catalog.v1.Project.meta:type_name -> argon.v1.Meta
-	22, // 19: argon.catalog.v1.Project.spec:type_name -> argon.v1.ProjectSpec
-	12, // 20: argon.catalog.v1.User.meta:type_name -> argon.v1.Meta
-	23, // 21: argon.catalog.v1.User.spec:type_name -> argon.v1.UserSpec
-	24, // 22: argon.catalog.v1.User.oidc:type_name -> argon.v1.OidcIdentity
-	12, // 23: argon.catalog.v1.BackupTarget.meta:type_name -> argon.v1.Meta
-	25, // 24: argon.catalog.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
-	15, // 25: argon.catalog.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
-	15, // 26: argon.catalog.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
-	12, // 27: argon.catalog.v1.Secret.meta:type_name -> argon.v1.Meta
-	26, // 28: argon.catalog.v1.Secret.values:type_name -> argon.v1.SecretValue
-	27, // 29: argon.catalog.v1.Secret.registry:type_name -> argon.v1.Registry
+	13, // 14: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
+	21, // 15: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
+	22, // 16: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
+	16, // 17: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
+	13, // 18: argon.catalog.v1.Project.meta:type_name -> argon.v1.Meta
+	23, // 19: argon.catalog.v1.Project.spec:type_name -> argon.v1.ProjectSpec
+	13, // 20: argon.catalog.v1.User.meta:type_name -> argon.v1.Meta
+	24, // 21: argon.catalog.v1.User.spec:type_name -> argon.v1.UserSpec
+	25, // 22: argon.catalog.v1.User.oidc:type_name -> argon.v1.OidcIdentity
+	13, // 23: argon.catalog.v1.BackupTarget.meta:type_name -> argon.v1.Meta
+	26, // 24: argon.catalog.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
+	16, // 25: argon.catalog.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
+	16, // 26: argon.catalog.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
+	13, // 27: argon.catalog.v1.Secret.meta:type_name -> argon.v1.Meta
+	27, // 28: argon.catalog.v1.Secret.values:type_name -> argon.v1.SecretValue
+	12, // 29: argon.catalog.v1.Secret.registry:type_name -> argon.catalog.v1.Registry
 	28, // 30: argon.catalog.v1.Secret.spec:type_name -> argon.v1.SecretSpec
 	31, // [31:31] is the sub-list for method output_type
 	31, // [31:31] is the sub-list for method input_type
@@ -986,7 +1075,7 @@ func file_argon_catalog_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_records_proto_rawDesc), len(file_argon_catalog_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

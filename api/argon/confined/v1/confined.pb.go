@@ -88,7 +88,7 @@ func (x *Record) GetServer() *v1.Server {
 	return nil
 }
 
-func (x *Record) GetMachine() *v1.Machine {
+func (x *Record) GetMachine() *v11.Machine {
 	if x != nil {
 		if x, ok := x.Record.(*Record_Machine); ok {
 			return x.Machine
@@ -97,7 +97,7 @@ func (x *Record) GetMachine() *v1.Machine {
 	return nil
 }
 
-func (x *Record) GetVolume() *v1.Volume {
+func (x *Record) GetVolume() *v11.Volume {
 	if x != nil {
 		if x, ok := x.Record.(*Record_Volume); ok {
 			return x.Volume
@@ -106,7 +106,7 @@ func (x *Record) GetVolume() *v1.Volume {
 	return nil
 }
 
-func (x *Record) GetImage() *v1.Image {
+func (x *Record) GetImage() *v11.Image {
 	if x != nil {
 		if x, ok := x.Record.(*Record_Image); ok {
 			return x.Image
@@ -115,7 +115,7 @@ func (x *Record) GetImage() *v1.Image {
 	return nil
 }
 
-func (x *Record) GetCheckpoint() *v1.Checkpoint {
+func (x *Record) GetCheckpoint() *v11.Checkpoint {
 	if x != nil {
 		if x, ok := x.Record.(*Record_Checkpoint); ok {
 			return x.Checkpoint
@@ -142,19 +142,19 @@ type Record_Server struct {
 }
 
 type Record_Machine struct {
-	Machine *v1.Machine `protobuf:"bytes,2,opt,name=machine,proto3,oneof"`
+	Machine *v11.Machine `protobuf:"bytes,2,opt,name=machine,proto3,oneof"`
 }
 
 type Record_Volume struct {
-	Volume *v1.Volume `protobuf:"bytes,3,opt,name=volume,proto3,oneof"`
+	Volume *v11.Volume `protobuf:"bytes,3,opt,name=volume,proto3,oneof"`
 }
 
 type Record_Image struct {
-	Image *v1.Image `protobuf:"bytes,4,opt,name=image,proto3,oneof"`
+	Image *v11.Image `protobuf:"bytes,4,opt,name=image,proto3,oneof"`
 }
 
 type Record_Checkpoint struct {
-	Checkpoint *v1.Checkpoint `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof"`
+	Checkpoint *v11.Checkpoint `protobuf:"bytes,5,opt,name=checkpoint,proto3,oneof"`
 }
 
 type Record_FloatingIp struct {
@@ -895,7 +895,7 @@ func (*ReportUsageResponse) Descriptor() ([]byte, []int) {
 
 type ReportVolumeStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Statuses      []*v1.VolumeStatus     `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
+	Statuses      []*v1.PrimaryStatus    `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -930,7 +930,7 @@ func (*ReportVolumeStatusRequest) Descriptor() ([]byte, []int) {
 	return file_argon_confined_v1_confined_proto_rawDescGZIP(), []int{17}
 }
 
-func (x *ReportVolumeStatusRequest) GetStatuses() []*v1.VolumeStatus {
+func (x *ReportVolumeStatusRequest) GetStatuses() []*v1.PrimaryStatus {
 	if x != nil {
 		return x.Statuses
 	}
@@ -1307,14 +1307,14 @@ var File_argon_confined_v1_confined_proto protoreflect.FileDescriptor
 
 const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\n" +
-	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a\x1eargon/catalog/v1/records.proto\x1a\x19argon/v1/checkpoint.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xbb\x02\n" +
+	" argon/confined/v1/confined.proto\x12\x11argon.confined.v1\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x16argon/v1/cluster.proto\x1a\x14argon/v1/event.proto\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\"\xdb\x02\n" +
 	"\x06Record\x12*\n" +
-	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerH\x00R\x06server\x12-\n" +
-	"\amachine\x18\x02 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12*\n" +
-	"\x06volume\x18\x03 \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12'\n" +
-	"\x05image\x18\x04 \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x126\n" +
+	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerH\x00R\x06server\x125\n" +
+	"\amachine\x18\x02 \x01(\v2\x19.argon.catalog.v1.MachineH\x00R\amachine\x122\n" +
+	"\x06volume\x18\x03 \x01(\v2\x18.argon.catalog.v1.VolumeH\x00R\x06volume\x12/\n" +
+	"\x05image\x18\x04 \x01(\v2\x17.argon.catalog.v1.ImageH\x00R\x05image\x12>\n" +
 	"\n" +
-	"checkpoint\x18\x05 \x01(\v2\x14.argon.v1.CheckpointH\x00R\n" +
+	"checkpoint\x18\x05 \x01(\v2\x1c.argon.catalog.v1.CheckpointH\x00R\n" +
 	"checkpoint\x12?\n" +
 	"\vfloating_ip\x18\x06 \x01(\v2\x1c.argon.catalog.v1.FloatingIPH\x00R\n" +
 	"floatingIpB\b\n" +
@@ -1354,9 +1354,9 @@ const file_argon_confined_v1_confined_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\";\n" +
 	"\x12ReportUsageRequest\x12%\n" +
 	"\x05usage\x18\x01 \x01(\v2\x0f.argon.v1.UsageR\x05usage\"\x15\n" +
-	"\x13ReportUsageResponse\"O\n" +
-	"\x19ReportVolumeStatusRequest\x122\n" +
-	"\bstatuses\x18\x01 \x03(\v2\x16.argon.v1.VolumeStatusR\bstatuses\"\x1c\n" +
+	"\x13ReportUsageResponse\"P\n" +
+	"\x19ReportVolumeStatusRequest\x123\n" +
+	"\bstatuses\x18\x01 \x03(\v2\x17.argon.v1.PrimaryStatusR\bstatuses\"\x1c\n" +
 	"\x1aReportVolumeStatusResponse\">\n" +
 	"\x13AppendEventsRequest\x12'\n" +
 	"\x06events\x18\x01 \x03(\v2\x0f.argon.v1.EventR\x06events\"\x16\n" +
@@ -1433,24 +1433,24 @@ var file_argon_confined_v1_confined_proto_goTypes = []any{
 	(*RenewLeaseRequest)(nil),          // 25: argon.confined.v1.RenewLeaseRequest
 	(*RenewLeaseResponse)(nil),         // 26: argon.confined.v1.RenewLeaseResponse
 	(*v1.Server)(nil),                  // 27: argon.v1.Server
-	(*v1.Machine)(nil),                 // 28: argon.v1.Machine
-	(*v1.Volume)(nil),                  // 29: argon.v1.Volume
-	(*v1.Image)(nil),                   // 30: argon.v1.Image
-	(*v1.Checkpoint)(nil),              // 31: argon.v1.Checkpoint
+	(*v11.Machine)(nil),                // 28: argon.catalog.v1.Machine
+	(*v11.Volume)(nil),                 // 29: argon.catalog.v1.Volume
+	(*v11.Image)(nil),                  // 30: argon.catalog.v1.Image
+	(*v11.Checkpoint)(nil),             // 31: argon.catalog.v1.Checkpoint
 	(*v11.FloatingIP)(nil),             // 32: argon.catalog.v1.FloatingIP
 	(*v1.Cluster)(nil),                 // 33: argon.v1.Cluster
 	(*v1.CloudInit)(nil),               // 34: argon.v1.CloudInit
 	(*v1.Event)(nil),                   // 35: argon.v1.Event
 	(*v1.Usage)(nil),                   // 36: argon.v1.Usage
-	(*v1.VolumeStatus)(nil),            // 37: argon.v1.VolumeStatus
+	(*v1.PrimaryStatus)(nil),           // 37: argon.v1.PrimaryStatus
 	(*v1.Lease)(nil),                   // 38: argon.v1.Lease
 }
 var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	27, // 0: argon.confined.v1.Record.server:type_name -> argon.v1.Server
-	28, // 1: argon.confined.v1.Record.machine:type_name -> argon.v1.Machine
-	29, // 2: argon.confined.v1.Record.volume:type_name -> argon.v1.Volume
-	30, // 3: argon.confined.v1.Record.image:type_name -> argon.v1.Image
-	31, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.v1.Checkpoint
+	28, // 1: argon.confined.v1.Record.machine:type_name -> argon.catalog.v1.Machine
+	29, // 2: argon.confined.v1.Record.volume:type_name -> argon.catalog.v1.Volume
+	30, // 3: argon.confined.v1.Record.image:type_name -> argon.catalog.v1.Image
+	31, // 4: argon.confined.v1.Record.checkpoint:type_name -> argon.catalog.v1.Checkpoint
 	32, // 5: argon.confined.v1.Record.floating_ip:type_name -> argon.catalog.v1.FloatingIP
 	33, // 6: argon.confined.v1.GetClusterResponse.cluster:type_name -> argon.v1.Cluster
 	33, // 7: argon.confined.v1.ListSourcesResponse.cluster:type_name -> argon.v1.Cluster
@@ -1460,7 +1460,7 @@ var file_argon_confined_v1_confined_proto_depIdxs = []int32{
 	35, // 11: argon.confined.v1.ListEventsResponse.events:type_name -> argon.v1.Event
 	0,  // 12: argon.confined.v1.UpdateRecordsRequest.records:type_name -> argon.confined.v1.Record
 	36, // 13: argon.confined.v1.ReportUsageRequest.usage:type_name -> argon.v1.Usage
-	37, // 14: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.VolumeStatus
+	37, // 14: argon.confined.v1.ReportVolumeStatusRequest.statuses:type_name -> argon.v1.PrimaryStatus
 	35, // 15: argon.confined.v1.AppendEventsRequest.events:type_name -> argon.v1.Event
 	38, // 16: argon.confined.v1.GrantLeaseRequest.lease:type_name -> argon.v1.Lease
 	1,  // 17: argon.confined.v1.ConfinedService.GetRevision:input_type -> argon.confined.v1.GetRevisionRequest

@@ -35,16 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// AppServiceCreateAppProcedure is the fully-qualified name of the AppService's CreateApp RPC.
-	AppServiceCreateAppProcedure = "/argon.v1.AppService/CreateApp"
-	// AppServiceListAppsProcedure is the fully-qualified name of the AppService's ListApps RPC.
-	AppServiceListAppsProcedure = "/argon.v1.AppService/ListApps"
-	// AppServiceGetAppProcedure is the fully-qualified name of the AppService's GetApp RPC.
-	AppServiceGetAppProcedure = "/argon.v1.AppService/GetApp"
-	// AppServiceWatchAppProcedure is the fully-qualified name of the AppService's WatchApp RPC.
-	AppServiceWatchAppProcedure = "/argon.v1.AppService/WatchApp"
-	// AppServiceSetAppProcedure is the fully-qualified name of the AppService's SetApp RPC.
-	AppServiceSetAppProcedure = "/argon.v1.AppService/SetApp"
 	// AppServiceRollBackAppProcedure is the fully-qualified name of the AppService's RollBackApp RPC.
 	AppServiceRollBackAppProcedure = "/argon.v1.AppService/RollBackApp"
 	// AppServiceStartAppProcedure is the fully-qualified name of the AppService's StartApp RPC.
@@ -53,8 +43,6 @@ const (
 	AppServiceStopAppProcedure = "/argon.v1.AppService/StopApp"
 	// AppServiceRestartAppProcedure is the fully-qualified name of the AppService's RestartApp RPC.
 	AppServiceRestartAppProcedure = "/argon.v1.AppService/RestartApp"
-	// AppServiceRemoveAppProcedure is the fully-qualified name of the AppService's RemoveApp RPC.
-	AppServiceRemoveAppProcedure = "/argon.v1.AppService/RemoveApp"
 	// AppServiceReadAppLogProcedure is the fully-qualified name of the AppService's ReadAppLog RPC.
 	AppServiceReadAppLogProcedure = "/argon.v1.AppService/ReadAppLog"
 	// AppServiceExecInAppProcedure is the fully-qualified name of the AppService's ExecInApp RPC.
@@ -65,24 +53,12 @@ const (
 
 // AppServiceClient is a client for the argon.v1.AppService service.
 type AppServiceClient interface {
-	// Creates an app. It returns once the app is recorded; the cluster then keeps its instances
-	// running.
-	CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error)
-	ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error)
-	GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error)
-	// Streams the app's current state and every later change. The stream ends with not_found when the
-	// app is removed.
-	WatchApp(context.Context, *v1.WatchAppRequest) (*connect.ServerStreamForClient[v1.WatchAppResponse], error)
-	// Updates an app. Instances are replaced one at a time if necessary.
-	SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error)
 	// Rolls an app back to an earlier revision.
 	RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error)
 	StartApp(context.Context, *v1.StartAppRequest) (*v1.StartAppResponse, error)
 	StopApp(context.Context, *v1.StopAppRequest) (*v1.StopAppResponse, error)
 	// Restarts an app's instances one at a time.
 	RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error)
-	// Removes an app and returns once no instance is running. Its volumes are kept.
-	RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error)
 	// Streams the output of an app's instances. It can be called on any server.
 	ReadAppLog(context.Context, *v1.ReadAppLogRequest) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error)
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
@@ -104,36 +80,6 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 	baseURL = strings.TrimRight(baseURL, "/")
 	appServiceMethods := v1.File_argon_v1_app_service_proto.Services().ByName("AppService").Methods()
 	return &appServiceClient{
-		createApp: connect.NewClient[v1.CreateAppRequest, v1.CreateAppResponse](
-			httpClient,
-			baseURL+AppServiceCreateAppProcedure,
-			connect.WithSchema(appServiceMethods.ByName("CreateApp")),
-			connect.WithClientOptions(opts...),
-		),
-		listApps: connect.NewClient[v1.ListAppsRequest, v1.ListAppsResponse](
-			httpClient,
-			baseURL+AppServiceListAppsProcedure,
-			connect.WithSchema(appServiceMethods.ByName("ListApps")),
-			connect.WithClientOptions(opts...),
-		),
-		getApp: connect.NewClient[v1.GetAppRequest, v1.GetAppResponse](
-			httpClient,
-			baseURL+AppServiceGetAppProcedure,
-			connect.WithSchema(appServiceMethods.ByName("GetApp")),
-			connect.WithClientOptions(opts...),
-		),
-		watchApp: connect.NewClient[v1.WatchAppRequest, v1.WatchAppResponse](
-			httpClient,
-			baseURL+AppServiceWatchAppProcedure,
-			connect.WithSchema(appServiceMethods.ByName("WatchApp")),
-			connect.WithClientOptions(opts...),
-		),
-		setApp: connect.NewClient[v1.SetAppRequest, v1.SetAppResponse](
-			httpClient,
-			baseURL+AppServiceSetAppProcedure,
-			connect.WithSchema(appServiceMethods.ByName("SetApp")),
-			connect.WithClientOptions(opts...),
-		),
 		rollBackApp: connect.NewClient[v1.RollBackAppRequest, v1.RollBackAppResponse](
 			httpClient,
 			baseURL+AppServiceRollBackAppProcedure,
@@ -156,12 +102,6 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 			httpClient,
 			baseURL+AppServiceRestartAppProcedure,
 			connect.WithSchema(appServiceMethods.ByName("RestartApp")),
-			connect.WithClientOptions(opts...),
-		),
-		removeApp: connect.NewClient[v1.RemoveAppRequest, v1.RemoveAppResponse](
-			httpClient,
-			baseURL+AppServiceRemoveAppProcedure,
-			connect.WithSchema(appServiceMethods.ByName("RemoveApp")),
 			connect.WithClientOptions(opts...),
 		),
 		readAppLog: connect.NewClient[v1.ReadAppLogRequest, v1.ReadAppLogResponse](
@@ -187,60 +127,13 @@ func NewAppServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...
 
 // appServiceClient implements AppServiceClient.
 type appServiceClient struct {
-	createApp   *connect.Client[v1.CreateAppRequest, v1.CreateAppResponse]
-	listApps    *connect.Client[v1.ListAppsRequest, v1.ListAppsResponse]
-	getApp      *connect.Client[v1.GetAppRequest, v1.GetAppResponse]
-	watchApp    *connect.Client[v1.WatchAppRequest, v1.WatchAppResponse]
-	setApp      *connect.Client[v1.SetAppRequest, v1.SetAppResponse]
 	rollBackApp *connect.Client[v1.RollBackAppRequest, v1.RollBackAppResponse]
 	startApp    *connect.Client[v1.StartAppRequest, v1.StartAppResponse]
 	stopApp     *connect.Client[v1.StopAppRequest, v1.StopAppResponse]
 	restartApp  *connect.Client[v1.RestartAppRequest, v1.RestartAppResponse]
-	removeApp   *connect.Client[v1.RemoveAppRequest, v1.RemoveAppResponse]
 	readAppLog  *connect.Client[v1.ReadAppLogRequest, v1.ReadAppLogResponse]
 	execInApp   *connect.Client[v1.ExecInAppRequest, v1.ExecInAppResponse]
 	createBus   *connect.Client[v1.CreateBusRequest, v1.CreateBusResponse]
-}
-
-// CreateApp calls argon.v1.AppService.CreateApp.
-func (c *appServiceClient) CreateApp(ctx context.Context, req *v1.CreateAppRequest) (*v1.CreateAppResponse, error) {
-	response, err := c.createApp.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListApps calls argon.v1.AppService.ListApps.
-func (c *appServiceClient) ListApps(ctx context.Context, req *v1.ListAppsRequest) (*v1.ListAppsResponse, error) {
-	response, err := c.listApps.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetApp calls argon.v1.AppService.GetApp.
-func (c *appServiceClient) GetApp(ctx context.Context, req *v1.GetAppRequest) (*v1.GetAppResponse, error) {
-	response, err := c.getApp.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// WatchApp calls argon.v1.AppService.WatchApp.
-func (c *appServiceClient) WatchApp(ctx context.Context, req *v1.WatchAppRequest) (*connect.ServerStreamForClient[v1.WatchAppResponse], error) {
-	return c.watchApp.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// SetApp calls argon.v1.AppService.SetApp.
-func (c *appServiceClient) SetApp(ctx context.Context, req *v1.SetAppRequest) (*v1.SetAppResponse, error) {
-	response, err := c.setApp.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // RollBackApp calls argon.v1.AppService.RollBackApp.
@@ -279,15 +172,6 @@ func (c *appServiceClient) RestartApp(ctx context.Context, req *v1.RestartAppReq
 	return nil, err
 }
 
-// RemoveApp calls argon.v1.AppService.RemoveApp.
-func (c *appServiceClient) RemoveApp(ctx context.Context, req *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error) {
-	response, err := c.removeApp.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ReadAppLog calls argon.v1.AppService.ReadAppLog.
 func (c *appServiceClient) ReadAppLog(ctx context.Context, req *v1.ReadAppLogRequest) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error) {
 	return c.readAppLog.CallServerStream(ctx, connect.NewRequest(req))
@@ -309,24 +193,12 @@ func (c *appServiceClient) CreateBus(ctx context.Context, req *v1.CreateBusReque
 
 // AppServiceHandler is an implementation of the argon.v1.AppService service.
 type AppServiceHandler interface {
-	// Creates an app. It returns once the app is recorded; the cluster then keeps its instances
-	// running.
-	CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error)
-	ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error)
-	GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error)
-	// Streams the app's current state and every later change. The stream ends with not_found when the
-	// app is removed.
-	WatchApp(context.Context, *v1.WatchAppRequest, *connect.ServerStream[v1.WatchAppResponse]) error
-	// Updates an app. Instances are replaced one at a time if necessary.
-	SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error)
 	// Rolls an app back to an earlier revision.
 	RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error)
 	StartApp(context.Context, *v1.StartAppRequest) (*v1.StartAppResponse, error)
 	StopApp(context.Context, *v1.StopAppRequest) (*v1.StopAppResponse, error)
 	// Restarts an app's instances one at a time.
 	RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error)
-	// Removes an app and returns once no instance is running. Its volumes are kept.
-	RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error)
 	// Streams the output of an app's instances. It can be called on any server.
 	ReadAppLog(context.Context, *v1.ReadAppLogRequest, *connect.ServerStream[v1.ReadAppLogResponse]) error
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
@@ -344,36 +216,6 @@ type AppServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	appServiceMethods := v1.File_argon_v1_app_service_proto.Services().ByName("AppService").Methods()
-	appServiceCreateAppHandler := connect.NewUnaryHandlerSimple(
-		AppServiceCreateAppProcedure,
-		svc.CreateApp,
-		connect.WithSchema(appServiceMethods.ByName("CreateApp")),
-		connect.WithHandlerOptions(opts...),
-	)
-	appServiceListAppsHandler := connect.NewUnaryHandlerSimple(
-		AppServiceListAppsProcedure,
-		svc.ListApps,
-		connect.WithSchema(appServiceMethods.ByName("ListApps")),
-		connect.WithHandlerOptions(opts...),
-	)
-	appServiceGetAppHandler := connect.NewUnaryHandlerSimple(
-		AppServiceGetAppProcedure,
-		svc.GetApp,
-		connect.WithSchema(appServiceMethods.ByName("GetApp")),
-		connect.WithHandlerOptions(opts...),
-	)
-	appServiceWatchAppHandler := connect.NewServerStreamHandlerSimple(
-		AppServiceWatchAppProcedure,
-		svc.WatchApp,
-		connect.WithSchema(appServiceMethods.ByName("WatchApp")),
-		connect.WithHandlerOptions(opts...),
-	)
-	appServiceSetAppHandler := connect.NewUnaryHandlerSimple(
-		AppServiceSetAppProcedure,
-		svc.SetApp,
-		connect.WithSchema(appServiceMethods.ByName("SetApp")),
-		connect.WithHandlerOptions(opts...),
-	)
 	appServiceRollBackAppHandler := connect.NewUnaryHandlerSimple(
 		AppServiceRollBackAppProcedure,
 		svc.RollBackApp,
@@ -398,12 +240,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 		connect.WithSchema(appServiceMethods.ByName("RestartApp")),
 		connect.WithHandlerOptions(opts...),
 	)
-	appServiceRemoveAppHandler := connect.NewUnaryHandlerSimple(
-		AppServiceRemoveAppProcedure,
-		svc.RemoveApp,
-		connect.WithSchema(appServiceMethods.ByName("RemoveApp")),
-		connect.WithHandlerOptions(opts...),
-	)
 	appServiceReadAppLogHandler := connect.NewServerStreamHandlerSimple(
 		AppServiceReadAppLogProcedure,
 		svc.ReadAppLog,
@@ -424,16 +260,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 	)
 	return "/argon.v1.AppService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case AppServiceCreateAppProcedure:
-			appServiceCreateAppHandler.ServeHTTP(w, r)
-		case AppServiceListAppsProcedure:
-			appServiceListAppsHandler.ServeHTTP(w, r)
-		case AppServiceGetAppProcedure:
-			appServiceGetAppHandler.ServeHTTP(w, r)
-		case AppServiceWatchAppProcedure:
-			appServiceWatchAppHandler.ServeHTTP(w, r)
-		case AppServiceSetAppProcedure:
-			appServiceSetAppHandler.ServeHTTP(w, r)
 		case AppServiceRollBackAppProcedure:
 			appServiceRollBackAppHandler.ServeHTTP(w, r)
 		case AppServiceStartAppProcedure:
@@ -442,8 +268,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 			appServiceStopAppHandler.ServeHTTP(w, r)
 		case AppServiceRestartAppProcedure:
 			appServiceRestartAppHandler.ServeHTTP(w, r)
-		case AppServiceRemoveAppProcedure:
-			appServiceRemoveAppHandler.ServeHTTP(w, r)
 		case AppServiceReadAppLogProcedure:
 			appServiceReadAppLogHandler.ServeHTTP(w, r)
 		case AppServiceExecInAppProcedure:
@@ -459,26 +283,6 @@ func NewAppServiceHandler(svc AppServiceHandler, opts ...connect.HandlerOption) 
 // UnimplementedAppServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedAppServiceHandler struct{}
 
-func (UnimplementedAppServiceHandler) CreateApp(context.Context, *v1.CreateAppRequest) (*v1.CreateAppResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.CreateApp is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) ListApps(context.Context, *v1.ListAppsRequest) (*v1.ListAppsResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.ListApps is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) GetApp(context.Context, *v1.GetAppRequest) (*v1.GetAppResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.GetApp is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) WatchApp(context.Context, *v1.WatchAppRequest, *connect.ServerStream[v1.WatchAppResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.WatchApp is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) SetApp(context.Context, *v1.SetAppRequest) (*v1.SetAppResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.SetApp is not implemented"))
-}
-
 func (UnimplementedAppServiceHandler) RollBackApp(context.Context, *v1.RollBackAppRequest) (*v1.RollBackAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RollBackApp is not implemented"))
 }
@@ -493,10 +297,6 @@ func (UnimplementedAppServiceHandler) StopApp(context.Context, *v1.StopAppReques
 
 func (UnimplementedAppServiceHandler) RestartApp(context.Context, *v1.RestartAppRequest) (*v1.RestartAppResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RestartApp is not implemented"))
-}
-
-func (UnimplementedAppServiceHandler) RemoveApp(context.Context, *v1.RemoveAppRequest) (*v1.RemoveAppResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.AppService.RemoveApp is not implemented"))
 }
 
 func (UnimplementedAppServiceHandler) ReadAppLog(context.Context, *v1.ReadAppLogRequest, *connect.ServerStream[v1.ReadAppLogResponse]) error {

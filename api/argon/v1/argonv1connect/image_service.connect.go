@@ -38,29 +38,11 @@ const (
 	// ImageServiceImportImageProcedure is the fully-qualified name of the ImageService's ImportImage
 	// RPC.
 	ImageServiceImportImageProcedure = "/argon.v1.ImageService/ImportImage"
-	// ImageServiceListImagesProcedure is the fully-qualified name of the ImageService's ListImages RPC.
-	ImageServiceListImagesProcedure = "/argon.v1.ImageService/ListImages"
-	// ImageServiceGetImageProcedure is the fully-qualified name of the ImageService's GetImage RPC.
-	ImageServiceGetImageProcedure = "/argon.v1.ImageService/GetImage"
-	// ImageServiceSetImageProcedure is the fully-qualified name of the ImageService's SetImage RPC.
-	ImageServiceSetImageProcedure = "/argon.v1.ImageService/SetImage"
-	// ImageServiceRemoveImageProcedure is the fully-qualified name of the ImageService's RemoveImage
-	// RPC.
-	ImageServiceRemoveImageProcedure = "/argon.v1.ImageService/RemoveImage"
 	// ImageServicePullImageProcedure is the fully-qualified name of the ImageService's PullImage RPC.
 	ImageServicePullImageProcedure = "/argon.v1.ImageService/PullImage"
 	// ImageServicePruneImagesProcedure is the fully-qualified name of the ImageService's PruneImages
 	// RPC.
 	ImageServicePruneImagesProcedure = "/argon.v1.ImageService/PruneImages"
-	// ImageServiceSetRegistryProcedure is the fully-qualified name of the ImageService's SetRegistry
-	// RPC.
-	ImageServiceSetRegistryProcedure = "/argon.v1.ImageService/SetRegistry"
-	// ImageServiceListRegistriesProcedure is the fully-qualified name of the ImageService's
-	// ListRegistries RPC.
-	ImageServiceListRegistriesProcedure = "/argon.v1.ImageService/ListRegistries"
-	// ImageServiceRemoveRegistryProcedure is the fully-qualified name of the ImageService's
-	// RemoveRegistry RPC.
-	ImageServiceRemoveRegistryProcedure = "/argon.v1.ImageService/RemoveRegistry"
 )
 
 // ImageServiceClient is a client for the argon.v1.ImageService service.
@@ -68,22 +50,11 @@ type ImageServiceClient interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
 	// URL.
 	ImportImage(context.Context) (*connect.BidiStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error)
-	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
-	GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error)
-	// Changes how many servers store an image.
-	SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error)
-	RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error)
 	// Resolves an image name or a registry reference to a container image, and pulls the image if
 	// the pull policy requires that.
 	PullImage(context.Context, *v1.PullImageRequest) (*connect.ServerStreamForClient[v1.PullImageResponse], error)
 	// Removes the automatic images that no workload, app revision or volume uses.
 	PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error)
-	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
-	SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error)
-	// Lists the project's registries, without their passwords.
-	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
-	// Deletes the project's credentials and CA certificates for a registry.
-	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
 }
 
 // NewImageServiceClient constructs a client for the argon.v1.ImageService service. By default, it
@@ -103,30 +74,6 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 			connect.WithClientOptions(opts...),
 		),
-		listImages: connect.NewClient[v1.ListImagesRequest, v1.ListImagesResponse](
-			httpClient,
-			baseURL+ImageServiceListImagesProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("ListImages")),
-			connect.WithClientOptions(opts...),
-		),
-		getImage: connect.NewClient[v1.GetImageRequest, v1.GetImageResponse](
-			httpClient,
-			baseURL+ImageServiceGetImageProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("GetImage")),
-			connect.WithClientOptions(opts...),
-		),
-		setImage: connect.NewClient[v1.SetImageRequest, v1.SetImageResponse](
-			httpClient,
-			baseURL+ImageServiceSetImageProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("SetImage")),
-			connect.WithClientOptions(opts...),
-		),
-		removeImage: connect.NewClient[v1.RemoveImageRequest, v1.RemoveImageResponse](
-			httpClient,
-			baseURL+ImageServiceRemoveImageProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("RemoveImage")),
-			connect.WithClientOptions(opts...),
-		),
 		pullImage: connect.NewClient[v1.PullImageRequest, v1.PullImageResponse](
 			httpClient,
 			baseURL+ImageServicePullImageProcedure,
@@ -139,80 +86,19 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("PruneImages")),
 			connect.WithClientOptions(opts...),
 		),
-		setRegistry: connect.NewClient[v1.SetRegistryRequest, v1.SetRegistryResponse](
-			httpClient,
-			baseURL+ImageServiceSetRegistryProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("SetRegistry")),
-			connect.WithClientOptions(opts...),
-		),
-		listRegistries: connect.NewClient[v1.ListRegistriesRequest, v1.ListRegistriesResponse](
-			httpClient,
-			baseURL+ImageServiceListRegistriesProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("ListRegistries")),
-			connect.WithClientOptions(opts...),
-		),
-		removeRegistry: connect.NewClient[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse](
-			httpClient,
-			baseURL+ImageServiceRemoveRegistryProcedure,
-			connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
 // imageServiceClient implements ImageServiceClient.
 type imageServiceClient struct {
-	importImage    *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
-	listImages     *connect.Client[v1.ListImagesRequest, v1.ListImagesResponse]
-	getImage       *connect.Client[v1.GetImageRequest, v1.GetImageResponse]
-	setImage       *connect.Client[v1.SetImageRequest, v1.SetImageResponse]
-	removeImage    *connect.Client[v1.RemoveImageRequest, v1.RemoveImageResponse]
-	pullImage      *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
-	pruneImages    *connect.Client[v1.PruneImagesRequest, v1.PruneImagesResponse]
-	setRegistry    *connect.Client[v1.SetRegistryRequest, v1.SetRegistryResponse]
-	listRegistries *connect.Client[v1.ListRegistriesRequest, v1.ListRegistriesResponse]
-	removeRegistry *connect.Client[v1.RemoveRegistryRequest, v1.RemoveRegistryResponse]
+	importImage *connect.Client[v1.ImportImageRequest, v1.ImportImageResponse]
+	pullImage   *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
+	pruneImages *connect.Client[v1.PruneImagesRequest, v1.PruneImagesResponse]
 }
 
 // ImportImage calls argon.v1.ImageService.ImportImage.
 func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ImportImageRequest, v1.ImportImageResponse], error) {
 	return c.importImage.CallBidiStreamSimple(ctx)
-}
-
-// ListImages calls argon.v1.ImageService.ListImages.
-func (c *imageServiceClient) ListImages(ctx context.Context, req *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
-	response, err := c.listImages.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetImage calls argon.v1.ImageService.GetImage.
-func (c *imageServiceClient) GetImage(ctx context.Context, req *v1.GetImageRequest) (*v1.GetImageResponse, error) {
-	response, err := c.getImage.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetImage calls argon.v1.ImageService.SetImage.
-func (c *imageServiceClient) SetImage(ctx context.Context, req *v1.SetImageRequest) (*v1.SetImageResponse, error) {
-	response, err := c.setImage.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveImage calls argon.v1.ImageService.RemoveImage.
-func (c *imageServiceClient) RemoveImage(ctx context.Context, req *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error) {
-	response, err := c.removeImage.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // PullImage calls argon.v1.ImageService.PullImage.
@@ -229,54 +115,16 @@ func (c *imageServiceClient) PruneImages(ctx context.Context, req *v1.PruneImage
 	return nil, err
 }
 
-// SetRegistry calls argon.v1.ImageService.SetRegistry.
-func (c *imageServiceClient) SetRegistry(ctx context.Context, req *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error) {
-	response, err := c.setRegistry.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListRegistries calls argon.v1.ImageService.ListRegistries.
-func (c *imageServiceClient) ListRegistries(ctx context.Context, req *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error) {
-	response, err := c.listRegistries.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveRegistry calls argon.v1.ImageService.RemoveRegistry.
-func (c *imageServiceClient) RemoveRegistry(ctx context.Context, req *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error) {
-	response, err := c.removeRegistry.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ImageServiceHandler is an implementation of the argon.v1.ImageService service.
 type ImageServiceHandler interface {
 	// Imports an image. The first message is the header, and the data follows unless the header has a
 	// URL.
 	ImportImage(context.Context, *connect.BidiStream[v1.ImportImageRequest, v1.ImportImageResponse]) error
-	ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error)
-	GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error)
-	// Changes how many servers store an image.
-	SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error)
-	RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error)
 	// Resolves an image name or a registry reference to a container image, and pulls the image if
 	// the pull policy requires that.
 	PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error
 	// Removes the automatic images that no workload, app revision or volume uses.
 	PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error)
-	// Stores the project's credentials and CA certificates for a registry, replacing earlier ones.
-	SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error)
-	// Lists the project's registries, without their passwords.
-	ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error)
-	// Deletes the project's credentials and CA certificates for a registry.
-	RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error)
 }
 
 // NewImageServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -292,30 +140,6 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceListImagesHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceListImagesProcedure,
-		svc.ListImages,
-		connect.WithSchema(imageServiceMethods.ByName("ListImages")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceGetImageHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceGetImageProcedure,
-		svc.GetImage,
-		connect.WithSchema(imageServiceMethods.ByName("GetImage")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceSetImageHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceSetImageProcedure,
-		svc.SetImage,
-		connect.WithSchema(imageServiceMethods.ByName("SetImage")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceRemoveImageHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceRemoveImageProcedure,
-		svc.RemoveImage,
-		connect.WithSchema(imageServiceMethods.ByName("RemoveImage")),
-		connect.WithHandlerOptions(opts...),
-	)
 	imageServicePullImageHandler := connect.NewServerStreamHandlerSimple(
 		ImageServicePullImageProcedure,
 		svc.PullImage,
@@ -328,46 +152,14 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("PruneImages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	imageServiceSetRegistryHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceSetRegistryProcedure,
-		svc.SetRegistry,
-		connect.WithSchema(imageServiceMethods.ByName("SetRegistry")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceListRegistriesHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceListRegistriesProcedure,
-		svc.ListRegistries,
-		connect.WithSchema(imageServiceMethods.ByName("ListRegistries")),
-		connect.WithHandlerOptions(opts...),
-	)
-	imageServiceRemoveRegistryHandler := connect.NewUnaryHandlerSimple(
-		ImageServiceRemoveRegistryProcedure,
-		svc.RemoveRegistry,
-		connect.WithSchema(imageServiceMethods.ByName("RemoveRegistry")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/argon.v1.ImageService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ImageServiceImportImageProcedure:
 			imageServiceImportImageHandler.ServeHTTP(w, r)
-		case ImageServiceListImagesProcedure:
-			imageServiceListImagesHandler.ServeHTTP(w, r)
-		case ImageServiceGetImageProcedure:
-			imageServiceGetImageHandler.ServeHTTP(w, r)
-		case ImageServiceSetImageProcedure:
-			imageServiceSetImageHandler.ServeHTTP(w, r)
-		case ImageServiceRemoveImageProcedure:
-			imageServiceRemoveImageHandler.ServeHTTP(w, r)
 		case ImageServicePullImageProcedure:
 			imageServicePullImageHandler.ServeHTTP(w, r)
 		case ImageServicePruneImagesProcedure:
 			imageServicePruneImagesHandler.ServeHTTP(w, r)
-		case ImageServiceSetRegistryProcedure:
-			imageServiceSetRegistryHandler.ServeHTTP(w, r)
-		case ImageServiceListRegistriesProcedure:
-			imageServiceListRegistriesHandler.ServeHTTP(w, r)
-		case ImageServiceRemoveRegistryProcedure:
-			imageServiceRemoveRegistryHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -381,38 +173,10 @@ func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.Bi
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ImportImage is not implemented"))
 }
 
-func (UnimplementedImageServiceHandler) ListImages(context.Context, *v1.ListImagesRequest) (*v1.ListImagesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ListImages is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) GetImage(context.Context, *v1.GetImageRequest) (*v1.GetImageResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.GetImage is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) SetImage(context.Context, *v1.SetImageRequest) (*v1.SetImageResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetImage is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) RemoveImage(context.Context, *v1.RemoveImageRequest) (*v1.RemoveImageResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveImage is not implemented"))
-}
-
 func (UnimplementedImageServiceHandler) PullImage(context.Context, *v1.PullImageRequest, *connect.ServerStream[v1.PullImageResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PullImage is not implemented"))
 }
 
 func (UnimplementedImageServiceHandler) PruneImages(context.Context, *v1.PruneImagesRequest) (*v1.PruneImagesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.PruneImages is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) SetRegistry(context.Context, *v1.SetRegistryRequest) (*v1.SetRegistryResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.SetRegistry is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) ListRegistries(context.Context, *v1.ListRegistriesRequest) (*v1.ListRegistriesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.ListRegistries is not implemented"))
-}
-
-func (UnimplementedImageServiceHandler) RemoveRegistry(context.Context, *v1.RemoveRegistryRequest) (*v1.RemoveRegistryResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ImageService.RemoveRegistry is not implemented"))
 }

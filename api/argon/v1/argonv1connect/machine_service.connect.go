@@ -35,27 +35,12 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// MachineServiceCreateMachineProcedure is the fully-qualified name of the MachineService's
-	// CreateMachine RPC.
-	MachineServiceCreateMachineProcedure = "/argon.v1.MachineService/CreateMachine"
-	// MachineServiceListMachinesProcedure is the fully-qualified name of the MachineService's
-	// ListMachines RPC.
-	MachineServiceListMachinesProcedure = "/argon.v1.MachineService/ListMachines"
-	// MachineServiceGetMachineProcedure is the fully-qualified name of the MachineService's GetMachine
-	// RPC.
-	MachineServiceGetMachineProcedure = "/argon.v1.MachineService/GetMachine"
-	// MachineServiceWatchMachineProcedure is the fully-qualified name of the MachineService's
-	// WatchMachine RPC.
-	MachineServiceWatchMachineProcedure = "/argon.v1.MachineService/WatchMachine"
 	// MachineServiceStartMachineProcedure is the fully-qualified name of the MachineService's
 	// StartMachine RPC.
 	MachineServiceStartMachineProcedure = "/argon.v1.MachineService/StartMachine"
 	// MachineServiceStopMachineProcedure is the fully-qualified name of the MachineService's
 	// StopMachine RPC.
 	MachineServiceStopMachineProcedure = "/argon.v1.MachineService/StopMachine"
-	// MachineServiceRemoveMachineProcedure is the fully-qualified name of the MachineService's
-	// RemoveMachine RPC.
-	MachineServiceRemoveMachineProcedure = "/argon.v1.MachineService/RemoveMachine"
 	// MachineServiceMigrateMachineProcedure is the fully-qualified name of the MachineService's
 	// MigrateMachine RPC.
 	MachineServiceMigrateMachineProcedure = "/argon.v1.MachineService/MigrateMachine"
@@ -65,9 +50,6 @@ const (
 	// MachineServiceSetCloudInitProcedure is the fully-qualified name of the MachineService's
 	// SetCloudInit RPC.
 	MachineServiceSetCloudInitProcedure = "/argon.v1.MachineService/SetCloudInit"
-	// MachineServiceSetMachineProcedure is the fully-qualified name of the MachineService's SetMachine
-	// RPC.
-	MachineServiceSetMachineProcedure = "/argon.v1.MachineService/SetMachine"
 	// MachineServicePauseMachineProcedure is the fully-qualified name of the MachineService's
 	// PauseMachine RPC.
 	MachineServicePauseMachineProcedure = "/argon.v1.MachineService/PauseMachine"
@@ -127,24 +109,14 @@ const (
 
 // MachineServiceClient is a client for the argon.v1.MachineService service.
 type MachineServiceClient interface {
-	CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error)
-	ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error)
-	GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error)
-	// Streams the machine's current state and every later change. The stream ends with not_found when
-	// the machine is removed.
-	WatchMachine(context.Context, *v1.WatchMachineRequest) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error)
 	StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error)
 	StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error)
-	RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error)
 	// Live-migrates a machine to another server. It returns once the request is recorded.
 	MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error)
 	// Cancels a live migration. It returns once the request is recorded.
 	CancelMigration(context.Context, *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
 	SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error)
-	// Changes a machine's configuration, and returns the changes that take effect only at the next
-	// start.
-	SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error)
 	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
 	PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error)
 	// Continues a paused machine. It returns once the request is recorded.
@@ -203,30 +175,6 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 	baseURL = strings.TrimRight(baseURL, "/")
 	machineServiceMethods := v1.File_argon_v1_machine_service_proto.Services().ByName("MachineService").Methods()
 	return &machineServiceClient{
-		createMachine: connect.NewClient[v1.CreateMachineRequest, v1.CreateMachineResponse](
-			httpClient,
-			baseURL+MachineServiceCreateMachineProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("CreateMachine")),
-			connect.WithClientOptions(opts...),
-		),
-		listMachines: connect.NewClient[v1.ListMachinesRequest, v1.ListMachinesResponse](
-			httpClient,
-			baseURL+MachineServiceListMachinesProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("ListMachines")),
-			connect.WithClientOptions(opts...),
-		),
-		getMachine: connect.NewClient[v1.GetMachineRequest, v1.GetMachineResponse](
-			httpClient,
-			baseURL+MachineServiceGetMachineProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("GetMachine")),
-			connect.WithClientOptions(opts...),
-		),
-		watchMachine: connect.NewClient[v1.WatchMachineRequest, v1.WatchMachineResponse](
-			httpClient,
-			baseURL+MachineServiceWatchMachineProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("WatchMachine")),
-			connect.WithClientOptions(opts...),
-		),
 		startMachine: connect.NewClient[v1.StartMachineRequest, v1.StartMachineResponse](
 			httpClient,
 			baseURL+MachineServiceStartMachineProcedure,
@@ -237,12 +185,6 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+MachineServiceStopMachineProcedure,
 			connect.WithSchema(machineServiceMethods.ByName("StopMachine")),
-			connect.WithClientOptions(opts...),
-		),
-		removeMachine: connect.NewClient[v1.RemoveMachineRequest, v1.RemoveMachineResponse](
-			httpClient,
-			baseURL+MachineServiceRemoveMachineProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("RemoveMachine")),
 			connect.WithClientOptions(opts...),
 		),
 		migrateMachine: connect.NewClient[v1.MigrateMachineRequest, v1.MigrateMachineResponse](
@@ -261,12 +203,6 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+MachineServiceSetCloudInitProcedure,
 			connect.WithSchema(machineServiceMethods.ByName("SetCloudInit")),
-			connect.WithClientOptions(opts...),
-		),
-		setMachine: connect.NewClient[v1.SetMachineRequest, v1.SetMachineResponse](
-			httpClient,
-			baseURL+MachineServiceSetMachineProcedure,
-			connect.WithSchema(machineServiceMethods.ByName("SetMachine")),
 			connect.WithClientOptions(opts...),
 		),
 		pauseMachine: connect.NewClient[v1.PauseMachineRequest, v1.PauseMachineResponse](
@@ -388,17 +324,11 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 
 // machineServiceClient implements MachineServiceClient.
 type machineServiceClient struct {
-	createMachine            *connect.Client[v1.CreateMachineRequest, v1.CreateMachineResponse]
-	listMachines             *connect.Client[v1.ListMachinesRequest, v1.ListMachinesResponse]
-	getMachine               *connect.Client[v1.GetMachineRequest, v1.GetMachineResponse]
-	watchMachine             *connect.Client[v1.WatchMachineRequest, v1.WatchMachineResponse]
 	startMachine             *connect.Client[v1.StartMachineRequest, v1.StartMachineResponse]
 	stopMachine              *connect.Client[v1.StopMachineRequest, v1.StopMachineResponse]
-	removeMachine            *connect.Client[v1.RemoveMachineRequest, v1.RemoveMachineResponse]
 	migrateMachine           *connect.Client[v1.MigrateMachineRequest, v1.MigrateMachineResponse]
 	cancelMigration          *connect.Client[v1.CancelMigrationRequest, v1.CancelMigrationResponse]
 	setCloudInit             *connect.Client[v1.SetCloudInitRequest, v1.SetCloudInitResponse]
-	setMachine               *connect.Client[v1.SetMachineRequest, v1.SetMachineResponse]
 	pauseMachine             *connect.Client[v1.PauseMachineRequest, v1.PauseMachineResponse]
 	unpauseMachine           *connect.Client[v1.UnpauseMachineRequest, v1.UnpauseMachineResponse]
 	resetMachine             *connect.Client[v1.ResetMachineRequest, v1.ResetMachineResponse]
@@ -420,38 +350,6 @@ type machineServiceClient struct {
 	listMigrationTargets     *connect.Client[v1.ListMigrationTargetsRequest, v1.ListMigrationTargetsResponse]
 }
 
-// CreateMachine calls argon.v1.MachineService.CreateMachine.
-func (c *machineServiceClient) CreateMachine(ctx context.Context, req *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error) {
-	response, err := c.createMachine.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListMachines calls argon.v1.MachineService.ListMachines.
-func (c *machineServiceClient) ListMachines(ctx context.Context, req *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error) {
-	response, err := c.listMachines.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetMachine calls argon.v1.MachineService.GetMachine.
-func (c *machineServiceClient) GetMachine(ctx context.Context, req *v1.GetMachineRequest) (*v1.GetMachineResponse, error) {
-	response, err := c.getMachine.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// WatchMachine calls argon.v1.MachineService.WatchMachine.
-func (c *machineServiceClient) WatchMachine(ctx context.Context, req *v1.WatchMachineRequest) (*connect.ServerStreamForClient[v1.WatchMachineResponse], error) {
-	return c.watchMachine.CallServerStream(ctx, connect.NewRequest(req))
-}
-
 // StartMachine calls argon.v1.MachineService.StartMachine.
 func (c *machineServiceClient) StartMachine(ctx context.Context, req *v1.StartMachineRequest) (*v1.StartMachineResponse, error) {
 	response, err := c.startMachine.CallUnary(ctx, connect.NewRequest(req))
@@ -464,15 +362,6 @@ func (c *machineServiceClient) StartMachine(ctx context.Context, req *v1.StartMa
 // StopMachine calls argon.v1.MachineService.StopMachine.
 func (c *machineServiceClient) StopMachine(ctx context.Context, req *v1.StopMachineRequest) (*v1.StopMachineResponse, error) {
 	response, err := c.stopMachine.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveMachine calls argon.v1.MachineService.RemoveMachine.
-func (c *machineServiceClient) RemoveMachine(ctx context.Context, req *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error) {
-	response, err := c.removeMachine.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -500,15 +389,6 @@ func (c *machineServiceClient) CancelMigration(ctx context.Context, req *v1.Canc
 // SetCloudInit calls argon.v1.MachineService.SetCloudInit.
 func (c *machineServiceClient) SetCloudInit(ctx context.Context, req *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error) {
 	response, err := c.setCloudInit.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetMachine calls argon.v1.MachineService.SetMachine.
-func (c *machineServiceClient) SetMachine(ctx context.Context, req *v1.SetMachineRequest) (*v1.SetMachineResponse, error) {
-	response, err := c.setMachine.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -660,24 +540,14 @@ func (c *machineServiceClient) ListMigrationTargets(ctx context.Context, req *v1
 
 // MachineServiceHandler is an implementation of the argon.v1.MachineService service.
 type MachineServiceHandler interface {
-	CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error)
-	ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error)
-	GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error)
-	// Streams the machine's current state and every later change. The stream ends with not_found when
-	// the machine is removed.
-	WatchMachine(context.Context, *v1.WatchMachineRequest, *connect.ServerStream[v1.WatchMachineResponse]) error
 	StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error)
 	StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error)
-	RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error)
 	// Live-migrates a machine to another server. It returns once the request is recorded.
 	MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error)
 	// Cancels a live migration. It returns once the request is recorded.
 	CancelMigration(context.Context, *v1.CancelMigrationRequest) (*v1.CancelMigrationResponse, error)
 	// Replaces a machine's cloud-init data. The change takes effect at the next start.
 	SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error)
-	// Changes a machine's configuration, and returns the changes that take effect only at the next
-	// start.
-	SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error)
 	// Pauses a machine's vCPUs and keeps its memory. It returns once the request is recorded.
 	PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error)
 	// Continues a paused machine. It returns once the request is recorded.
@@ -732,30 +602,6 @@ type MachineServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	machineServiceMethods := v1.File_argon_v1_machine_service_proto.Services().ByName("MachineService").Methods()
-	machineServiceCreateMachineHandler := connect.NewUnaryHandlerSimple(
-		MachineServiceCreateMachineProcedure,
-		svc.CreateMachine,
-		connect.WithSchema(machineServiceMethods.ByName("CreateMachine")),
-		connect.WithHandlerOptions(opts...),
-	)
-	machineServiceListMachinesHandler := connect.NewUnaryHandlerSimple(
-		MachineServiceListMachinesProcedure,
-		svc.ListMachines,
-		connect.WithSchema(machineServiceMethods.ByName("ListMachines")),
-		connect.WithHandlerOptions(opts...),
-	)
-	machineServiceGetMachineHandler := connect.NewUnaryHandlerSimple(
-		MachineServiceGetMachineProcedure,
-		svc.GetMachine,
-		connect.WithSchema(machineServiceMethods.ByName("GetMachine")),
-		connect.WithHandlerOptions(opts...),
-	)
-	machineServiceWatchMachineHandler := connect.NewServerStreamHandlerSimple(
-		MachineServiceWatchMachineProcedure,
-		svc.WatchMachine,
-		connect.WithSchema(machineServiceMethods.ByName("WatchMachine")),
-		connect.WithHandlerOptions(opts...),
-	)
 	machineServiceStartMachineHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceStartMachineProcedure,
 		svc.StartMachine,
@@ -766,12 +612,6 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		MachineServiceStopMachineProcedure,
 		svc.StopMachine,
 		connect.WithSchema(machineServiceMethods.ByName("StopMachine")),
-		connect.WithHandlerOptions(opts...),
-	)
-	machineServiceRemoveMachineHandler := connect.NewUnaryHandlerSimple(
-		MachineServiceRemoveMachineProcedure,
-		svc.RemoveMachine,
-		connect.WithSchema(machineServiceMethods.ByName("RemoveMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
 	machineServiceMigrateMachineHandler := connect.NewUnaryHandlerSimple(
@@ -790,12 +630,6 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		MachineServiceSetCloudInitProcedure,
 		svc.SetCloudInit,
 		connect.WithSchema(machineServiceMethods.ByName("SetCloudInit")),
-		connect.WithHandlerOptions(opts...),
-	)
-	machineServiceSetMachineHandler := connect.NewUnaryHandlerSimple(
-		MachineServiceSetMachineProcedure,
-		svc.SetMachine,
-		connect.WithSchema(machineServiceMethods.ByName("SetMachine")),
 		connect.WithHandlerOptions(opts...),
 	)
 	machineServicePauseMachineHandler := connect.NewUnaryHandlerSimple(
@@ -914,28 +748,16 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 	)
 	return "/argon.v1.MachineService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case MachineServiceCreateMachineProcedure:
-			machineServiceCreateMachineHandler.ServeHTTP(w, r)
-		case MachineServiceListMachinesProcedure:
-			machineServiceListMachinesHandler.ServeHTTP(w, r)
-		case MachineServiceGetMachineProcedure:
-			machineServiceGetMachineHandler.ServeHTTP(w, r)
-		case MachineServiceWatchMachineProcedure:
-			machineServiceWatchMachineHandler.ServeHTTP(w, r)
 		case MachineServiceStartMachineProcedure:
 			machineServiceStartMachineHandler.ServeHTTP(w, r)
 		case MachineServiceStopMachineProcedure:
 			machineServiceStopMachineHandler.ServeHTTP(w, r)
-		case MachineServiceRemoveMachineProcedure:
-			machineServiceRemoveMachineHandler.ServeHTTP(w, r)
 		case MachineServiceMigrateMachineProcedure:
 			machineServiceMigrateMachineHandler.ServeHTTP(w, r)
 		case MachineServiceCancelMigrationProcedure:
 			machineServiceCancelMigrationHandler.ServeHTTP(w, r)
 		case MachineServiceSetCloudInitProcedure:
 			machineServiceSetCloudInitHandler.ServeHTTP(w, r)
-		case MachineServiceSetMachineProcedure:
-			machineServiceSetMachineHandler.ServeHTTP(w, r)
 		case MachineServicePauseMachineProcedure:
 			machineServicePauseMachineHandler.ServeHTTP(w, r)
 		case MachineServiceUnpauseMachineProcedure:
@@ -983,32 +805,12 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 // UnimplementedMachineServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedMachineServiceHandler struct{}
 
-func (UnimplementedMachineServiceHandler) CreateMachine(context.Context, *v1.CreateMachineRequest) (*v1.CreateMachineResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.CreateMachine is not implemented"))
-}
-
-func (UnimplementedMachineServiceHandler) ListMachines(context.Context, *v1.ListMachinesRequest) (*v1.ListMachinesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ListMachines is not implemented"))
-}
-
-func (UnimplementedMachineServiceHandler) GetMachine(context.Context, *v1.GetMachineRequest) (*v1.GetMachineResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.GetMachine is not implemented"))
-}
-
-func (UnimplementedMachineServiceHandler) WatchMachine(context.Context, *v1.WatchMachineRequest, *connect.ServerStream[v1.WatchMachineResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.WatchMachine is not implemented"))
-}
-
 func (UnimplementedMachineServiceHandler) StartMachine(context.Context, *v1.StartMachineRequest) (*v1.StartMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.StartMachine is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) StopMachine(context.Context, *v1.StopMachineRequest) (*v1.StopMachineResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.StopMachine is not implemented"))
-}
-
-func (UnimplementedMachineServiceHandler) RemoveMachine(context.Context, *v1.RemoveMachineRequest) (*v1.RemoveMachineResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.RemoveMachine is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) MigrateMachine(context.Context, *v1.MigrateMachineRequest) (*v1.MigrateMachineResponse, error) {
@@ -1021,10 +823,6 @@ func (UnimplementedMachineServiceHandler) CancelMigration(context.Context, *v1.C
 
 func (UnimplementedMachineServiceHandler) SetCloudInit(context.Context, *v1.SetCloudInitRequest) (*v1.SetCloudInitResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetCloudInit is not implemented"))
-}
-
-func (UnimplementedMachineServiceHandler) SetMachine(context.Context, *v1.SetMachineRequest) (*v1.SetMachineResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.SetMachine is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) PauseMachine(context.Context, *v1.PauseMachineRequest) (*v1.PauseMachineResponse, error) {

@@ -69,7 +69,8 @@ type ResourceServiceClient interface {
 	// Changes a resource. The result must satisfy the same rules as a new resource.
 	UpdateResource(context.Context, *v1.UpdateResourceRequest) (*v1.UpdateResourceResponse, error)
 	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it. A resource that
-	// needs cleanup remains for some time, with meta.deleting set.
+	// needs cleanup remains for some time, with meta.deleting set. For workloads and storage, the call waits for
+	// the cleanup on the servers that are up.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
 
@@ -197,7 +198,8 @@ type ResourceServiceHandler interface {
 	// Changes a resource. The result must satisfy the same rules as a new resource.
 	UpdateResource(context.Context, *v1.UpdateResourceRequest) (*v1.UpdateResourceResponse, error)
 	// Deletes a resource. It fails with ERROR_REASON_IN_USE if another resource needs it. A resource that
-	// needs cleanup remains for some time, with meta.deleting set.
+	// needs cleanup remains for some time, with meta.deleting set. For workloads and storage, the call waits for
+	// the cleanup on the servers that are up.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
 

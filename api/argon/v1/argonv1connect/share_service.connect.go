@@ -35,18 +35,6 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// ShareServiceCreateShareProcedure is the fully-qualified name of the ShareService's CreateShare
-	// RPC.
-	ShareServiceCreateShareProcedure = "/argon.v1.ShareService/CreateShare"
-	// ShareServiceListSharesProcedure is the fully-qualified name of the ShareService's ListShares RPC.
-	ShareServiceListSharesProcedure = "/argon.v1.ShareService/ListShares"
-	// ShareServiceGetShareProcedure is the fully-qualified name of the ShareService's GetShare RPC.
-	ShareServiceGetShareProcedure = "/argon.v1.ShareService/GetShare"
-	// ShareServiceSetShareProcedure is the fully-qualified name of the ShareService's SetShare RPC.
-	ShareServiceSetShareProcedure = "/argon.v1.ShareService/SetShare"
-	// ShareServiceRemoveShareProcedure is the fully-qualified name of the ShareService's RemoveShare
-	// RPC.
-	ShareServiceRemoveShareProcedure = "/argon.v1.ShareService/RemoveShare"
 	// ShareServiceCreateShareSnapshotProcedure is the fully-qualified name of the ShareService's
 	// CreateShareSnapshot RPC.
 	ShareServiceCreateShareSnapshotProcedure = "/argon.v1.ShareService/CreateShareSnapshot"
@@ -62,15 +50,6 @@ const (
 
 // ShareServiceClient is a client for the argon.v1.ShareService service.
 type ShareServiceClient interface {
-	// Creates a share. It returns once the share is recorded.
-	CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error)
-	ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error)
-	GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error)
-	// Changes a share without interrupting its clients. It returns once the change is recorded.
-	SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error)
-	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
-	// an app lists the share in its spec.
-	RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error)
 	// Takes a snapshot of a share. It returns once the snapshot exists.
 	CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error)
 	// Removes a snapshot of a share.
@@ -93,36 +72,6 @@ func NewShareServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 	baseURL = strings.TrimRight(baseURL, "/")
 	shareServiceMethods := v1.File_argon_v1_share_service_proto.Services().ByName("ShareService").Methods()
 	return &shareServiceClient{
-		createShare: connect.NewClient[v1.CreateShareRequest, v1.CreateShareResponse](
-			httpClient,
-			baseURL+ShareServiceCreateShareProcedure,
-			connect.WithSchema(shareServiceMethods.ByName("CreateShare")),
-			connect.WithClientOptions(opts...),
-		),
-		listShares: connect.NewClient[v1.ListSharesRequest, v1.ListSharesResponse](
-			httpClient,
-			baseURL+ShareServiceListSharesProcedure,
-			connect.WithSchema(shareServiceMethods.ByName("ListShares")),
-			connect.WithClientOptions(opts...),
-		),
-		getShare: connect.NewClient[v1.GetShareRequest, v1.GetShareResponse](
-			httpClient,
-			baseURL+ShareServiceGetShareProcedure,
-			connect.WithSchema(shareServiceMethods.ByName("GetShare")),
-			connect.WithClientOptions(opts...),
-		),
-		setShare: connect.NewClient[v1.SetShareRequest, v1.SetShareResponse](
-			httpClient,
-			baseURL+ShareServiceSetShareProcedure,
-			connect.WithSchema(shareServiceMethods.ByName("SetShare")),
-			connect.WithClientOptions(opts...),
-		),
-		removeShare: connect.NewClient[v1.RemoveShareRequest, v1.RemoveShareResponse](
-			httpClient,
-			baseURL+ShareServiceRemoveShareProcedure,
-			connect.WithSchema(shareServiceMethods.ByName("RemoveShare")),
-			connect.WithClientOptions(opts...),
-		),
 		createShareSnapshot: connect.NewClient[v1.CreateShareSnapshotRequest, v1.CreateShareSnapshotResponse](
 			httpClient,
 			baseURL+ShareServiceCreateShareSnapshotProcedure,
@@ -152,60 +101,10 @@ func NewShareServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 
 // shareServiceClient implements ShareServiceClient.
 type shareServiceClient struct {
-	createShare         *connect.Client[v1.CreateShareRequest, v1.CreateShareResponse]
-	listShares          *connect.Client[v1.ListSharesRequest, v1.ListSharesResponse]
-	getShare            *connect.Client[v1.GetShareRequest, v1.GetShareResponse]
-	setShare            *connect.Client[v1.SetShareRequest, v1.SetShareResponse]
-	removeShare         *connect.Client[v1.RemoveShareRequest, v1.RemoveShareResponse]
 	createShareSnapshot *connect.Client[v1.CreateShareSnapshotRequest, v1.CreateShareSnapshotResponse]
 	removeShareSnapshot *connect.Client[v1.RemoveShareSnapshotRequest, v1.RemoveShareSnapshotResponse]
 	mountShare          *connect.Client[v1.MountShareRequest, v1.MountShareResponse]
 	unmountShare        *connect.Client[v1.UnmountShareRequest, v1.UnmountShareResponse]
-}
-
-// CreateShare calls argon.v1.ShareService.CreateShare.
-func (c *shareServiceClient) CreateShare(ctx context.Context, req *v1.CreateShareRequest) (*v1.CreateShareResponse, error) {
-	response, err := c.createShare.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListShares calls argon.v1.ShareService.ListShares.
-func (c *shareServiceClient) ListShares(ctx context.Context, req *v1.ListSharesRequest) (*v1.ListSharesResponse, error) {
-	response, err := c.listShares.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetShare calls argon.v1.ShareService.GetShare.
-func (c *shareServiceClient) GetShare(ctx context.Context, req *v1.GetShareRequest) (*v1.GetShareResponse, error) {
-	response, err := c.getShare.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetShare calls argon.v1.ShareService.SetShare.
-func (c *shareServiceClient) SetShare(ctx context.Context, req *v1.SetShareRequest) (*v1.SetShareResponse, error) {
-	response, err := c.setShare.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// RemoveShare calls argon.v1.ShareService.RemoveShare.
-func (c *shareServiceClient) RemoveShare(ctx context.Context, req *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error) {
-	response, err := c.removeShare.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
 }
 
 // CreateShareSnapshot calls argon.v1.ShareService.CreateShareSnapshot.
@@ -246,15 +145,6 @@ func (c *shareServiceClient) UnmountShare(ctx context.Context, req *v1.UnmountSh
 
 // ShareServiceHandler is an implementation of the argon.v1.ShareService service.
 type ShareServiceHandler interface {
-	// Creates a share. It returns once the share is recorded.
-	CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error)
-	ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error)
-	GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error)
-	// Changes a share without interrupting its clients. It returns once the change is recorded.
-	SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error)
-	// Removes a share with its data and snapshots. It fails with ERROR_REASON_IN_USE while a machine or
-	// an app lists the share in its spec.
-	RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error)
 	// Takes a snapshot of a share. It returns once the snapshot exists.
 	CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error)
 	// Removes a snapshot of a share.
@@ -273,36 +163,6 @@ type ShareServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	shareServiceMethods := v1.File_argon_v1_share_service_proto.Services().ByName("ShareService").Methods()
-	shareServiceCreateShareHandler := connect.NewUnaryHandlerSimple(
-		ShareServiceCreateShareProcedure,
-		svc.CreateShare,
-		connect.WithSchema(shareServiceMethods.ByName("CreateShare")),
-		connect.WithHandlerOptions(opts...),
-	)
-	shareServiceListSharesHandler := connect.NewUnaryHandlerSimple(
-		ShareServiceListSharesProcedure,
-		svc.ListShares,
-		connect.WithSchema(shareServiceMethods.ByName("ListShares")),
-		connect.WithHandlerOptions(opts...),
-	)
-	shareServiceGetShareHandler := connect.NewUnaryHandlerSimple(
-		ShareServiceGetShareProcedure,
-		svc.GetShare,
-		connect.WithSchema(shareServiceMethods.ByName("GetShare")),
-		connect.WithHandlerOptions(opts...),
-	)
-	shareServiceSetShareHandler := connect.NewUnaryHandlerSimple(
-		ShareServiceSetShareProcedure,
-		svc.SetShare,
-		connect.WithSchema(shareServiceMethods.ByName("SetShare")),
-		connect.WithHandlerOptions(opts...),
-	)
-	shareServiceRemoveShareHandler := connect.NewUnaryHandlerSimple(
-		ShareServiceRemoveShareProcedure,
-		svc.RemoveShare,
-		connect.WithSchema(shareServiceMethods.ByName("RemoveShare")),
-		connect.WithHandlerOptions(opts...),
-	)
 	shareServiceCreateShareSnapshotHandler := connect.NewUnaryHandlerSimple(
 		ShareServiceCreateShareSnapshotProcedure,
 		svc.CreateShareSnapshot,
@@ -329,16 +189,6 @@ func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOpti
 	)
 	return "/argon.v1.ShareService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case ShareServiceCreateShareProcedure:
-			shareServiceCreateShareHandler.ServeHTTP(w, r)
-		case ShareServiceListSharesProcedure:
-			shareServiceListSharesHandler.ServeHTTP(w, r)
-		case ShareServiceGetShareProcedure:
-			shareServiceGetShareHandler.ServeHTTP(w, r)
-		case ShareServiceSetShareProcedure:
-			shareServiceSetShareHandler.ServeHTTP(w, r)
-		case ShareServiceRemoveShareProcedure:
-			shareServiceRemoveShareHandler.ServeHTTP(w, r)
 		case ShareServiceCreateShareSnapshotProcedure:
 			shareServiceCreateShareSnapshotHandler.ServeHTTP(w, r)
 		case ShareServiceRemoveShareSnapshotProcedure:
@@ -355,26 +205,6 @@ func NewShareServiceHandler(svc ShareServiceHandler, opts ...connect.HandlerOpti
 
 // UnimplementedShareServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedShareServiceHandler struct{}
-
-func (UnimplementedShareServiceHandler) CreateShare(context.Context, *v1.CreateShareRequest) (*v1.CreateShareResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.CreateShare is not implemented"))
-}
-
-func (UnimplementedShareServiceHandler) ListShares(context.Context, *v1.ListSharesRequest) (*v1.ListSharesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.ListShares is not implemented"))
-}
-
-func (UnimplementedShareServiceHandler) GetShare(context.Context, *v1.GetShareRequest) (*v1.GetShareResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.GetShare is not implemented"))
-}
-
-func (UnimplementedShareServiceHandler) SetShare(context.Context, *v1.SetShareRequest) (*v1.SetShareResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.SetShare is not implemented"))
-}
-
-func (UnimplementedShareServiceHandler) RemoveShare(context.Context, *v1.RemoveShareRequest) (*v1.RemoveShareResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.RemoveShare is not implemented"))
-}
 
 func (UnimplementedShareServiceHandler) CreateShareSnapshot(context.Context, *v1.CreateShareSnapshotRequest) (*v1.CreateShareSnapshotResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ShareService.CreateShareSnapshot is not implemented"))

@@ -35,34 +35,15 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// VolumeServiceCreateVolumeProcedure is the fully-qualified name of the VolumeService's
-	// CreateVolume RPC.
-	VolumeServiceCreateVolumeProcedure = "/argon.v1.VolumeService/CreateVolume"
 	// VolumeServiceCloneVolumeProcedure is the fully-qualified name of the VolumeService's CloneVolume
 	// RPC.
 	VolumeServiceCloneVolumeProcedure = "/argon.v1.VolumeService/CloneVolume"
-	// VolumeServiceListVolumesProcedure is the fully-qualified name of the VolumeService's ListVolumes
-	// RPC.
-	VolumeServiceListVolumesProcedure = "/argon.v1.VolumeService/ListVolumes"
-	// VolumeServiceGetVolumeProcedure is the fully-qualified name of the VolumeService's GetVolume RPC.
-	VolumeServiceGetVolumeProcedure = "/argon.v1.VolumeService/GetVolume"
-	// VolumeServiceWatchVolumeProcedure is the fully-qualified name of the VolumeService's WatchVolume
-	// RPC.
-	VolumeServiceWatchVolumeProcedure = "/argon.v1.VolumeService/WatchVolume"
-	// VolumeServiceRemoveVolumeProcedure is the fully-qualified name of the VolumeService's
-	// RemoveVolume RPC.
-	VolumeServiceRemoveVolumeProcedure = "/argon.v1.VolumeService/RemoveVolume"
 	// VolumeServiceConnectVolumeProcedure is the fully-qualified name of the VolumeService's
 	// ConnectVolume RPC.
 	VolumeServiceConnectVolumeProcedure = "/argon.v1.VolumeService/ConnectVolume"
 	// VolumeServicePromoteReplicaProcedure is the fully-qualified name of the VolumeService's
 	// PromoteReplica RPC.
 	VolumeServicePromoteReplicaProcedure = "/argon.v1.VolumeService/PromoteReplica"
-	// VolumeServiceResizeVolumeProcedure is the fully-qualified name of the VolumeService's
-	// ResizeVolume RPC.
-	VolumeServiceResizeVolumeProcedure = "/argon.v1.VolumeService/ResizeVolume"
-	// VolumeServiceSetVolumeProcedure is the fully-qualified name of the VolumeService's SetVolume RPC.
-	VolumeServiceSetVolumeProcedure = "/argon.v1.VolumeService/SetVolume"
 	// VolumeServiceFlattenVolumeProcedure is the fully-qualified name of the VolumeService's
 	// FlattenVolume RPC.
 	VolumeServiceFlattenVolumeProcedure = "/argon.v1.VolumeService/FlattenVolume"
@@ -82,29 +63,13 @@ const (
 
 // VolumeServiceClient is a client for the argon.v1.VolumeService service.
 type VolumeServiceClient interface {
-	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
-	// still missing.
-	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error)
 	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
 	// once, and its data is copied in the background.
 	CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error)
-	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
-	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error)
-	// Streams the volume's current state and every later change. The stream ends with not_found when
-	// the volume is removed.
-	WatchVolume(context.Context, *v1.WatchVolumeRequest) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error)
-	RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error)
 	// Attaches the volume on the called server until the stream ends.
 	ConnectVolume(context.Context, *v1.ConnectVolumeRequest) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
-	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
-	// can fail after the volume itself has grown. This happens if the container's file system or the
-	// machine's disk cannot be grown to match.
-	ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error)
-	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
-	// background, also while the volume is in use.
-	SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
 	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
@@ -130,40 +95,10 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 	baseURL = strings.TrimRight(baseURL, "/")
 	volumeServiceMethods := v1.File_argon_v1_volume_service_proto.Services().ByName("VolumeService").Methods()
 	return &volumeServiceClient{
-		createVolume: connect.NewClient[v1.CreateVolumeRequest, v1.CreateVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceCreateVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
-			connect.WithClientOptions(opts...),
-		),
 		cloneVolume: connect.NewClient[v1.CloneVolumeRequest, v1.CloneVolumeResponse](
 			httpClient,
 			baseURL+VolumeServiceCloneVolumeProcedure,
 			connect.WithSchema(volumeServiceMethods.ByName("CloneVolume")),
-			connect.WithClientOptions(opts...),
-		),
-		listVolumes: connect.NewClient[v1.ListVolumesRequest, v1.ListVolumesResponse](
-			httpClient,
-			baseURL+VolumeServiceListVolumesProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("ListVolumes")),
-			connect.WithClientOptions(opts...),
-		),
-		getVolume: connect.NewClient[v1.GetVolumeRequest, v1.GetVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceGetVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("GetVolume")),
-			connect.WithClientOptions(opts...),
-		),
-		watchVolume: connect.NewClient[v1.WatchVolumeRequest, v1.WatchVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceWatchVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("WatchVolume")),
-			connect.WithClientOptions(opts...),
-		),
-		removeVolume: connect.NewClient[v1.RemoveVolumeRequest, v1.RemoveVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceRemoveVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("RemoveVolume")),
 			connect.WithClientOptions(opts...),
 		),
 		connectVolume: connect.NewClient[v1.ConnectVolumeRequest, v1.ConnectVolumeResponse](
@@ -176,18 +111,6 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			httpClient,
 			baseURL+VolumeServicePromoteReplicaProcedure,
 			connect.WithSchema(volumeServiceMethods.ByName("PromoteReplica")),
-			connect.WithClientOptions(opts...),
-		),
-		resizeVolume: connect.NewClient[v1.ResizeVolumeRequest, v1.ResizeVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceResizeVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("ResizeVolume")),
-			connect.WithClientOptions(opts...),
-		),
-		setVolume: connect.NewClient[v1.SetVolumeRequest, v1.SetVolumeResponse](
-			httpClient,
-			baseURL+VolumeServiceSetVolumeProcedure,
-			connect.WithSchema(volumeServiceMethods.ByName("SetVolume")),
 			connect.WithClientOptions(opts...),
 		),
 		flattenVolume: connect.NewClient[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse](
@@ -225,16 +148,9 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // volumeServiceClient implements VolumeServiceClient.
 type volumeServiceClient struct {
-	createVolume   *connect.Client[v1.CreateVolumeRequest, v1.CreateVolumeResponse]
 	cloneVolume    *connect.Client[v1.CloneVolumeRequest, v1.CloneVolumeResponse]
-	listVolumes    *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
-	getVolume      *connect.Client[v1.GetVolumeRequest, v1.GetVolumeResponse]
-	watchVolume    *connect.Client[v1.WatchVolumeRequest, v1.WatchVolumeResponse]
-	removeVolume   *connect.Client[v1.RemoveVolumeRequest, v1.RemoveVolumeResponse]
 	connectVolume  *connect.Client[v1.ConnectVolumeRequest, v1.ConnectVolumeResponse]
 	promoteReplica *connect.Client[v1.PromoteReplicaRequest, v1.PromoteReplicaResponse]
-	resizeVolume   *connect.Client[v1.ResizeVolumeRequest, v1.ResizeVolumeResponse]
-	setVolume      *connect.Client[v1.SetVolumeRequest, v1.SetVolumeResponse]
 	flattenVolume  *connect.Client[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse]
 	trustVolume    *connect.Client[v1.TrustVolumeRequest, v1.TrustVolumeResponse]
 	scrubVolume    *connect.Client[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse]
@@ -242,50 +158,9 @@ type volumeServiceClient struct {
 	importVolume   *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
 }
 
-// CreateVolume calls argon.v1.VolumeService.CreateVolume.
-func (c *volumeServiceClient) CreateVolume(ctx context.Context, req *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error) {
-	response, err := c.createVolume.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // CloneVolume calls argon.v1.VolumeService.CloneVolume.
 func (c *volumeServiceClient) CloneVolume(ctx context.Context, req *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error) {
 	response, err := c.cloneVolume.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ListVolumes calls argon.v1.VolumeService.ListVolumes.
-func (c *volumeServiceClient) ListVolumes(ctx context.Context, req *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
-	response, err := c.listVolumes.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// GetVolume calls argon.v1.VolumeService.GetVolume.
-func (c *volumeServiceClient) GetVolume(ctx context.Context, req *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error) {
-	response, err := c.getVolume.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// WatchVolume calls argon.v1.VolumeService.WatchVolume.
-func (c *volumeServiceClient) WatchVolume(ctx context.Context, req *v1.WatchVolumeRequest) (*connect.ServerStreamForClient[v1.WatchVolumeResponse], error) {
-	return c.watchVolume.CallServerStream(ctx, connect.NewRequest(req))
-}
-
-// RemoveVolume calls argon.v1.VolumeService.RemoveVolume.
-func (c *volumeServiceClient) RemoveVolume(ctx context.Context, req *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error) {
-	response, err := c.removeVolume.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -300,24 +175,6 @@ func (c *volumeServiceClient) ConnectVolume(ctx context.Context, req *v1.Connect
 // PromoteReplica calls argon.v1.VolumeService.PromoteReplica.
 func (c *volumeServiceClient) PromoteReplica(ctx context.Context, req *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
 	response, err := c.promoteReplica.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// ResizeVolume calls argon.v1.VolumeService.ResizeVolume.
-func (c *volumeServiceClient) ResizeVolume(ctx context.Context, req *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error) {
-	response, err := c.resizeVolume.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
-// SetVolume calls argon.v1.VolumeService.SetVolume.
-func (c *volumeServiceClient) SetVolume(ctx context.Context, req *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error) {
-	response, err := c.setVolume.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -363,29 +220,13 @@ func (c *volumeServiceClient) ImportVolume(ctx context.Context) (*connect.BidiSt
 
 // VolumeServiceHandler is an implementation of the argon.v1.VolumeService service.
 type VolumeServiceHandler interface {
-	// Creates a volume. It returns once all replicas are created, or reports the replicas that are
-	// still missing.
-	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error)
 	// Creates a volume with the contents of another volume, which may be in use. The clone is usable at
 	// once, and its data is copied in the background.
 	CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error)
-	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
-	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error)
-	// Streams the volume's current state and every later change. The stream ends with not_found when
-	// the volume is removed.
-	WatchVolume(context.Context, *v1.WatchVolumeRequest, *connect.ServerStream[v1.WatchVolumeResponse]) error
-	RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error)
 	// Attaches the volume on the called server until the stream ends.
 	ConnectVolume(context.Context, *v1.ConnectVolumeRequest, *connect.ServerStream[v1.ConnectVolumeResponse]) error
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
-	// Grows a volume, and returns once the workload that uses the volume sees the new size. The call
-	// can fail after the volume itself has grown. This happens if the container's file system or the
-	// machine's disk cannot be grown to match.
-	ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error)
-	// Changes a volume's replica count or placement. Replicas are added, moved and removed in the
-	// background, also while the volume is in use.
-	SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
 	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
@@ -407,40 +248,10 @@ type VolumeServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	volumeServiceMethods := v1.File_argon_v1_volume_service_proto.Services().ByName("VolumeService").Methods()
-	volumeServiceCreateVolumeHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceCreateVolumeProcedure,
-		svc.CreateVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("CreateVolume")),
-		connect.WithHandlerOptions(opts...),
-	)
 	volumeServiceCloneVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceCloneVolumeProcedure,
 		svc.CloneVolume,
 		connect.WithSchema(volumeServiceMethods.ByName("CloneVolume")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceListVolumesHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceListVolumesProcedure,
-		svc.ListVolumes,
-		connect.WithSchema(volumeServiceMethods.ByName("ListVolumes")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceGetVolumeHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceGetVolumeProcedure,
-		svc.GetVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("GetVolume")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceWatchVolumeHandler := connect.NewServerStreamHandlerSimple(
-		VolumeServiceWatchVolumeProcedure,
-		svc.WatchVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("WatchVolume")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceRemoveVolumeHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceRemoveVolumeProcedure,
-		svc.RemoveVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("RemoveVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
 	volumeServiceConnectVolumeHandler := connect.NewServerStreamHandlerSimple(
@@ -453,18 +264,6 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		VolumeServicePromoteReplicaProcedure,
 		svc.PromoteReplica,
 		connect.WithSchema(volumeServiceMethods.ByName("PromoteReplica")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceResizeVolumeHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceResizeVolumeProcedure,
-		svc.ResizeVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("ResizeVolume")),
-		connect.WithHandlerOptions(opts...),
-	)
-	volumeServiceSetVolumeHandler := connect.NewUnaryHandlerSimple(
-		VolumeServiceSetVolumeProcedure,
-		svc.SetVolume,
-		connect.WithSchema(volumeServiceMethods.ByName("SetVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
 	volumeServiceFlattenVolumeHandler := connect.NewUnaryHandlerSimple(
@@ -499,26 +298,12 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 	)
 	return "/argon.v1.VolumeService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case VolumeServiceCreateVolumeProcedure:
-			volumeServiceCreateVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceCloneVolumeProcedure:
 			volumeServiceCloneVolumeHandler.ServeHTTP(w, r)
-		case VolumeServiceListVolumesProcedure:
-			volumeServiceListVolumesHandler.ServeHTTP(w, r)
-		case VolumeServiceGetVolumeProcedure:
-			volumeServiceGetVolumeHandler.ServeHTTP(w, r)
-		case VolumeServiceWatchVolumeProcedure:
-			volumeServiceWatchVolumeHandler.ServeHTTP(w, r)
-		case VolumeServiceRemoveVolumeProcedure:
-			volumeServiceRemoveVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceConnectVolumeProcedure:
 			volumeServiceConnectVolumeHandler.ServeHTTP(w, r)
 		case VolumeServicePromoteReplicaProcedure:
 			volumeServicePromoteReplicaHandler.ServeHTTP(w, r)
-		case VolumeServiceResizeVolumeProcedure:
-			volumeServiceResizeVolumeHandler.ServeHTTP(w, r)
-		case VolumeServiceSetVolumeProcedure:
-			volumeServiceSetVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceFlattenVolumeProcedure:
 			volumeServiceFlattenVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceTrustVolumeProcedure:
@@ -538,28 +323,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 // UnimplementedVolumeServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedVolumeServiceHandler struct{}
 
-func (UnimplementedVolumeServiceHandler) CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.CreateVolumeResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CreateVolume is not implemented"))
-}
-
 func (UnimplementedVolumeServiceHandler) CloneVolume(context.Context, *v1.CloneVolumeRequest) (*v1.CloneVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.CloneVolume is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ListVolumes is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.GetVolumeResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.GetVolume is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) WatchVolume(context.Context, *v1.WatchVolumeRequest, *connect.ServerStream[v1.WatchVolumeResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.WatchVolume is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) RemoveVolume(context.Context, *v1.RemoveVolumeRequest) (*v1.RemoveVolumeResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.RemoveVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) ConnectVolume(context.Context, *v1.ConnectVolumeRequest, *connect.ServerStream[v1.ConnectVolumeResponse]) error {
@@ -568,14 +333,6 @@ func (UnimplementedVolumeServiceHandler) ConnectVolume(context.Context, *v1.Conn
 
 func (UnimplementedVolumeServiceHandler) PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.PromoteReplica is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) ResizeVolume(context.Context, *v1.ResizeVolumeRequest) (*v1.ResizeVolumeResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ResizeVolume is not implemented"))
-}
-
-func (UnimplementedVolumeServiceHandler) SetVolume(context.Context, *v1.SetVolumeRequest) (*v1.SetVolumeResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.SetVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error) {

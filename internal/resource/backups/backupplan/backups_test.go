@@ -63,10 +63,10 @@ func TestCoverage(t *testing.T) {
 	}
 	resourcetest.PutVolume(st, "scratch", "a").Meta.Labels = map[string]string{LabelBackup: Exclude}
 	resourcetest.PutVolume(st, "staged", "a").BackupJobId = "job"
-	st.Machines.Put("vm", &argonv1.Machine{Meta: &argonv1.Meta{Id: "vm", Name: "vm", Labels: prod}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk"}}})
+	st.Machines.Put("vm", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "vm", Name: "vm", Labels: prod}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk"}}})
 	mounts := []*argonv1.AppVolume{{Name: "shared"}}
-	st.Apps.Put("init", &argonv1.App{Meta: meta("init"), Spec: &argonv1.AppSpec{Job: &argonv1.Job{Tasks: 1}, Volumes: mounts}})
-	st.Apps.Put("web", &argonv1.App{Meta: meta("web"), Spec: &argonv1.AppSpec{Instances: 1, Volumes: mounts}})
+	st.Apps.Put("init", &catalogv1.App{Meta: meta("init"), Spec: &argonv1.AppSpec{Job: &argonv1.Job{Tasks: 1}, Volumes: mounts}})
+	st.Apps.Put("web", &catalogv1.App{Meta: meta("web"), Spec: &argonv1.AppSpec{Instances: 1, Volumes: mounts}})
 	p := putPolicy(st, &argonv1.BackupPolicySpec{Selector: prod})
 
 	expect(t, Covered(st, p), record.FormatSubject, "cluster machine/vm")
@@ -165,8 +165,8 @@ func TestVolumesOfAbsentInstances(t *testing.T) {
 		resourcetest.PutVolume(st, name, "a")
 	}
 	st.Volumes.Get("db-2").Meta.Labels = map[string]string{LabelBackup: Replaced}
-	st.Machines.Put("vm", &argonv1.Machine{Meta: meta("vm"), Spec: &argonv1.MachineSpec{VolumeIds: []string{"db-2"}}})
-	app := &argonv1.App{Meta: meta("db"), Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "db-{instance}"}}}}
+	st.Machines.Put("vm", &catalogv1.Machine{Meta: meta("vm"), Spec: &argonv1.MachineSpec{VolumeIds: []string{"db-2"}}})
+	app := &catalogv1.App{Meta: meta("db"), Spec: &argonv1.AppSpec{Volumes: []*argonv1.AppVolume{{Name: "db-{instance}"}}}}
 	expect(t, resource.NamesOf(appVolumes(st, app)), strings.ToLower, "db-1 db-12")
 	expect(t, resource.NamesOf(OfMachine(st, st.Machines.Get("vm")).Data()), strings.ToLower, "db-2")
 }
@@ -191,7 +191,7 @@ func TestEachVolumeHasOneOwner(t *testing.T) {
 		"db":      {Instances: 1, Volumes: perInstance},
 		"other":   {Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "db-3"}}},
 	} {
-		st.Apps.Put(name, &argonv1.App{Meta: meta(name), Spec: spec})
+		st.Apps.Put(name, &catalogv1.App{Meta: meta(name), Spec: spec})
 	}
 	volumes := func(app string) string { return fmt.Sprint(resource.NamesOf(appVolumes(st, st.Apps.Get(app)))) }
 	expect(t, []string{"cleanup", "db", "other", "report"}, volumes, "[] [db-1 db-2] [db-3] [db-2024]")

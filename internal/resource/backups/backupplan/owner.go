@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -12,12 +13,12 @@ import (
 
 // appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
 // part of only one of them.
-func appVolumes(st *catalog.State, app *argonv1.App) []*argonv1.Volume {
+func appVolumes(st *catalog.State, app *catalogv1.App) []*catalogv1.Volume {
 	return volumeOwners{}.volumesOf(st, app)
 }
 
 // volumeOwners caches the results of strongestClaims for one state, by project.
-type volumeOwners map[string]map[*argonv1.Volume]claim
+type volumeOwners map[string]map[*catalogv1.Volume]claim
 
 // claim is an app's claim to a volume that matches one of its mounts.
 type claim struct {
@@ -25,7 +26,7 @@ type claim struct {
 	precedence int
 }
 
-func (o volumeOwners) volumesOf(st *catalog.State, app *argonv1.App) (list []*argonv1.Volume) {
+func (o volumeOwners) volumesOf(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Volume) {
 	for _, mount := range app.GetSpec().GetVolumes() {
 		for _, v := range mountedVolumes(st, app, mount) {
 			if !slices.Contains(list, v) && o.owns(st, app, v) {
@@ -37,7 +38,7 @@ func (o volumeOwners) volumesOf(st *catalog.State, app *argonv1.App) (list []*ar
 }
 
 // owns reports whether a volume that matches one of app's mounts is backed up with app.
-func (o volumeOwners) owns(st *catalog.State, app *argonv1.App, v *argonv1.Volume) bool {
+func (o volumeOwners) owns(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) bool {
 	id, project := app.GetMeta().GetId(), app.GetMeta().GetProject()
 	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
 		user := st.Apps.Get(m.GetInstanceOf().GetAppId())
@@ -54,8 +55,8 @@ func (o volumeOwners) owns(st *catalog.State, app *argonv1.App, v *argonv1.Volum
 
 // strongestClaims returns the owner of each app volume in the selected project. A current instance takes
 // precedence over an absent instance, and then a service over a job. The older app wins a tie.
-func strongestClaims(st *catalog.State) map[*argonv1.Volume]claim {
-	claims := map[*argonv1.Volume]claim{}
+func strongestClaims(st *catalog.State) map[*catalogv1.Volume]claim {
+	claims := map[*catalogv1.Volume]claim{}
 	for app := range st.Apps.InProject() {
 		current := MountedNames(st, app)
 		for _, mount := range app.GetSpec().GetVolumes() {
@@ -77,7 +78,7 @@ func strongestClaims(st *catalog.State) map[*argonv1.Volume]claim {
 }
 
 // MountedNames returns the sorted names of the volumes that an app's spec calls for. app may be nil.
-func MountedNames(st *catalog.State, app *argonv1.App) (names []string) {
+func MountedNames(st *catalog.State, app *catalogv1.App) (names []string) {
 	for _, mount := range app.GetSpec().GetVolumes() {
 		if !strings.Contains(mount.GetName(), appplan.InstancePlaceholder) {
 			names = append(names, mount.GetName())
@@ -93,7 +94,7 @@ func MountedNames(st *catalog.State, app *argonv1.App) (names []string) {
 
 // mountedVolumes returns the volumes that match one mount of an app. It includes those of instances that
 // are gone because of a drain or a scale-down, since they get their data back when they return.
-func mountedVolumes(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolume) (list []*argonv1.Volume) {
+func mountedVolumes(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVolume) (list []*catalogv1.Volume) {
 	for _, v := range appplan.MountedVolumes(st, app, mount) {
 		if !appplan.PerInstance(mount) || isUserVolume(v) && !isMachineDisk(st, v) {
 			list = append(list, v)
@@ -102,15 +103,15 @@ func mountedVolumes(st *catalog.State, app *argonv1.App, mount *argonv1.AppVolum
 	return list
 }
 
-func isMachineDisk(st *catalog.State, v *argonv1.Volume) bool {
+func isMachineDisk(st *catalog.State, v *catalogv1.Volume) bool {
 	users := slices.Collect(st.MachinesOf(v.GetMeta().GetId()))
-	return slices.ContainsFunc(users, func(m *argonv1.Machine) bool { return m.GetInstanceOf() == nil })
+	return slices.ContainsFunc(users, func(m *catalogv1.Machine) bool { return m.GetInstanceOf() == nil })
 }
 
-func isService(app *argonv1.App) bool { return app.GetSpec().GetJob() == nil }
+func isService(app *catalogv1.App) bool { return app.GetSpec().GetJob() == nil }
 
 // Mounts reports whether the name of a volume matches one of an app's mounts.
-func Mounts(app *argonv1.App, volume string) bool {
+func Mounts(app *catalogv1.App, volume string) bool {
 	return slices.ContainsFunc(app.GetSpec().GetVolumes(), func(mount *argonv1.AppVolume) bool {
 		return appplan.MatchesVolume(mount, volume)
 	})

@@ -245,7 +245,7 @@ func mayRunJobs(st *catalog.State, s *argonv1.Server) bool {
 
 // bestServer prefers a server that can read the job's data from its own secondary replicas.
 func bestServer(st *catalog.State, j *argonv1.BackupJob, load map[string]int) (id string) {
-	var volumes []*argonv1.Volume
+	var volumes []*catalogv1.Volume
 	if w, err := Find(st, j.GetSubject()); err == nil && j.GetType() == record.JobBackup {
 		volumes = w.Data()
 	}
@@ -270,7 +270,7 @@ func mayMountCephFS(st *catalog.State, j *argonv1.BackupJob) bool {
 }
 
 // suitability rates a server for reading volumes. The most important criterion comes first.
-func suitability(s *argonv1.Server, volumes []*argonv1.Volume, mountsCephFS bool) []int64 {
+func suitability(s *argonv1.Server, volumes []*catalogv1.Volume, mountsCephFS bool) []int64 {
 	var capable, available, secondary int64
 	if mountsCephFS && record.HasCapability(s, record.CapCephFSClient) {
 		capable++

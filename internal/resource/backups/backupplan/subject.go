@@ -56,9 +56,9 @@ func ParseSubject(text, project string) (*argonv1.BackupSubject, error) {
 // Workload holds the records that make up a subject. All fields are empty for the cluster.
 type Workload struct {
 	Meta    *argonv1.Meta
-	Machine *argonv1.Machine
-	App     *argonv1.App
-	Volumes []*argonv1.Volume
+	Machine *catalogv1.Machine
+	App     *catalogv1.App
+	Volumes []*catalogv1.Volume
 }
 
 // Find returns the records of a subject.
@@ -80,7 +80,7 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 		}
 	case catalog.KindVolume:
 		if v := catalog.NamedIn(&st.Volumes, s.GetProject(), s.GetName()); v != nil && isUserVolume(v) {
-			w = Workload{Meta: v.GetMeta(), Volumes: []*argonv1.Volume{v}}
+			w = Workload{Meta: v.GetMeta(), Volumes: []*catalogv1.Volume{v}}
 		}
 	}
 	if w.Meta == nil {
@@ -124,7 +124,7 @@ func madeBy(b *argonv1.Backup, policy *argonv1.Meta) bool {
 }
 
 // OfMachine returns a machine with its disks.
-func OfMachine(st *catalog.State, m *argonv1.Machine) Workload {
+func OfMachine(st *catalog.State, m *catalogv1.Machine) Workload {
 	w := Workload{Meta: m.GetMeta(), Machine: m}
 	for _, id := range record.DesiredDisks(m) {
 		if v := st.Volumes.Get(id); v != nil {
@@ -134,15 +134,15 @@ func OfMachine(st *catalog.State, m *argonv1.Machine) Workload {
 	return w
 }
 
-func isMount(app *argonv1.App) bool { return record.ServerMount(app.GetSpec().GetTemplate()) != nil }
+func isMount(app *catalogv1.App) bool { return record.ServerMount(app.GetSpec().GetTemplate()) != nil }
 
-func isUserVolume(v *argonv1.Volume) bool {
+func isUserVolume(v *catalogv1.Volume) bool {
 	return !v.GetRemoving() && v.GetCheckpointId() == "" && v.GetBackupJobId() == "" && v.GetTemporaryFor() == nil
 }
 
 // Data returns the volumes whose content a backup stores.
-func (w Workload) Data() []*argonv1.Volume {
-	return slices.DeleteFunc(slices.Clone(w.Volumes), func(v *argonv1.Volume) bool { return Excluded(v) && v.GetMeta() != w.Meta })
+func (w Workload) Data() []*catalogv1.Volume {
+	return slices.DeleteFunc(slices.Clone(w.Volumes), func(v *catalogv1.Volume) bool { return Excluded(v) && v.GetMeta() != w.Meta })
 }
 
 // Spec returns the spec of the machine or of the app's instances, or nil.
@@ -153,7 +153,7 @@ func (w Workload) Spec() *argonv1.MachineSpec {
 // AdminOnly reports whether only a cluster admin may access the workload's backups.
 func (w Workload) AdminOnly(st *catalog.State) bool {
 	return w.Meta == nil || tenancy.Reserved(st, w.App) != "" ||
-		slices.ContainsFunc(w.Volumes, func(v *argonv1.Volume) bool { return tenancy.Reserved(st, v) != "" })
+		slices.ContainsFunc(w.Volumes, func(v *catalogv1.Volume) bool { return tenancy.Reserved(st, v) != "" })
 }
 
 // Check returns an error if the workload cannot be backed up.
@@ -177,8 +177,8 @@ type candidate struct {
 // candidates returns all machines, apps and shares, and the volumes that belong to none of them.
 func candidates(st *catalog.State) (list []candidate) {
 	const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
-	owned, owners := map[*argonv1.Volume]bool{}, volumeOwners{}
-	add := func(kind string, r record.Named, wanted bool, volumes []*argonv1.Volume) {
+	owned, owners := map[*catalogv1.Volume]bool{}, volumeOwners{}
+	add := func(kind string, r record.Named, wanted bool, volumes []*catalogv1.Volume) {
 		for _, v := range volumes {
 			owned[v] = true
 		}

@@ -44,7 +44,7 @@ func (w *walk) outside() bool {
 
 // noSharedNetwork stops the trace with advice on how to reach a machine that shares no network with
 // the sender.
-func (w *walk) noSharedNetwork(to *argonv1.Machine) bool {
+func (w *walk) noSharedNetwork(to *catalogv1.Machine) bool {
 	from, name := w.From.GetMeta().GetName(), to.GetMeta().GetName()
 	for _, p := range slices.Backward(to.GetSpec().GetPorts()) {
 		if p.GetGuestPort() == uint32(w.Port) && p.GetUdp() == w.UDP {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -15,7 +16,7 @@ import (
 // Target is the destination of a traced packet.
 type Target struct {
 	// Machine is the named machine, or nil if an IP address or external hostname was given.
-	Machine *argonv1.Machine
+	Machine *catalogv1.Machine
 	// Address is the destination IP address, if known. It is the zero value for an external
 	// hostname.
 	Address netip.Addr
@@ -25,7 +26,7 @@ type Target struct {
 func (t Target) String() string { return t.text }
 
 // FindFrom is like Find, but first looks for an alias in the sender's networks, as DNS does.
-func FindFrom(st *catalog.State, from *argonv1.Machine, text string) (t Target, ok bool) {
+func FindFrom(st *catalog.State, from *catalogv1.Machine, text string) (t Target, ok bool) {
 	isText := func(alias string) bool { return strings.EqualFold(alias, text) }
 	for _, own := range from.GetSpec().GetNetworks() {
 		for m := range st.MachinesIn(own.GetNetworkId()) {
@@ -73,12 +74,12 @@ func Find(st *catalog.State, text string) (t Target, ok bool) {
 
 // Workload returns the machine or instance with the given name, or nil if there is none. For an
 // app's name it returns the running instance with the lowest number, or else the first instance.
-func Workload(st *catalog.State, name string) *argonv1.Machine {
+func Workload(st *catalog.State, name string) *catalogv1.Machine {
 	m, app := catalog.Named(&st.Machines, name), catalog.Named(&st.Apps, name)
 	if m != nil || app == nil {
 		return m
 	}
-	instances := slices.SortedFunc(st.InstancesOf(app.GetMeta().GetId()), func(a, b *argonv1.Machine) int {
+	instances := slices.SortedFunc(st.InstancesOf(app.GetMeta().GetId()), func(a, b *catalogv1.Machine) int {
 		return cmp.Compare(a.GetInstanceOf().GetNumber(), b.GetInstanceOf().GetNumber())
 	})
 	if len(instances) == 0 {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,7 +22,7 @@ import (
 
 // Query describes the first packet of a connection from a machine.
 type Query struct {
-	From *argonv1.Machine
+	From *catalogv1.Machine
 	To   Target
 	// Port is the destination port, TCP unless UDP is set. Zero means a ping.
 	Port uint16
@@ -112,7 +113,7 @@ func (w *walk) itself() bool {
 }
 
 // checkRunning stops the trace if the machine cannot send or receive packets.
-func (w *walk) checkRunning(m *argonv1.Machine) bool {
+func (w *walk) checkRunning(m *catalogv1.Machine) bool {
 	name, on := record.Noun(m)+" "+m.GetMeta().GetName(), m.GetAssignment().GetServerId()
 	switch {
 	case on == "":
@@ -154,7 +155,7 @@ func (p attachment) String() string {
 }
 
 // attachments returns a machine's network attachments in interface order.
-func (w *walk) attachments(m *argonv1.Machine) (list []attachment) {
+func (w *walk) attachments(m *catalogv1.Machine) (list []attachment) {
 	on := m.GetAssignment().GetServerId()
 	known := layout.Of(w.st, on)
 	for _, i := range m.GetSpec().GetNetworks() {

@@ -57,7 +57,7 @@ func cluster() *catalog.State {
 		"probe": "s1 lab=10.2.0.2", "host": "s2 routed=10.3.0.2", "desk": "s1 office", "till": "s2 office", "alone": "s1",
 	} {
 		on, networks, _ := strings.Cut(where, " ")
-		m := &argonv1.Machine{Meta: named(name), Spec: &argonv1.MachineSpec{}, Assignment: &argonv1.Assignment{}, Status: &argonv1.MachineStatus{State: running}}
+		m := &catalogv1.Machine{Meta: named(name), Spec: &argonv1.MachineSpec{}, Assignment: &catalogv1.Assignment{}, Status: &catalogv1.MachineStatus{State: running}}
 		if on != "-" {
 			m.Assignment.ServerId = on
 		}

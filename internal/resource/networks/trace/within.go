@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -68,7 +69,7 @@ func (w *walk) gateway(p attachment) bool {
 }
 
 // arrive traces from the sender's server to the destination machine.
-func (w *walk) arrive(p attachment, to *argonv1.Machine) bool {
+func (w *walk) arrive(p attachment, to *catalogv1.Machine) bool {
 	for _, there := range w.attachments(to) {
 		if there.ID != p.ID {
 			continue

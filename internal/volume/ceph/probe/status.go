@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -34,16 +34,16 @@ type clusterStatus struct {
 
 // Health returns a status with a cluster's health, but without usage. If the cluster cannot be
 // reached, it returns both an unavailable status and the error.
-func Health(ctx context.Context, c *cephcli.Client) (*argonv1.StoreStatus, error) {
+func Health(ctx context.Context, c *cephcli.Client) (*catalogv1.StoreStatus, error) {
 	var cluster clusterStatus
 	if err := c.JSON(ctx, &cluster, "ceph", "status"); err != nil {
-		return &argonv1.StoreStatus{Health: cephrecord.StoreUnavailable, Detail: connectionError(c, err).Error()}, err
+		return &catalogv1.StoreStatus{Health: cephrecord.StoreUnavailable, Detail: connectionError(c, err).Error()}, err
 	}
 	return cluster.summarize(), nil
 }
 
-func (c clusterStatus) summarize() *argonv1.StoreStatus {
-	status := &argonv1.StoreStatus{Health: cephrecord.StoreHealthy}
+func (c clusterStatus) summarize() *catalogv1.StoreStatus {
+	status := &catalogv1.StoreStatus{Health: cephrecord.StoreHealthy}
 	var messages []string
 	for _, code := range slices.Sorted(maps.Keys(c.Health.Checks)) {
 		check := c.Health.Checks[code]
@@ -68,7 +68,7 @@ func (c clusterStatus) summarize() *argonv1.StoreStatus {
 }
 
 // Usage sets the used and the available space in status, and whether the RBD pool is full.
-func Usage(ctx context.Context, c *cephcli.Client, status *argonv1.StoreStatus) error {
+func Usage(ctx context.Context, c *cephcli.Client, status *catalogv1.StoreStatus) error {
 	var pools []struct {
 		Name         string                                 `json:"pool_name"`
 		Flags        string                                 `json:"flags_names"`
@@ -111,7 +111,7 @@ func Usage(ctx context.Context, c *cephcli.Client, status *argonv1.StoreStatus) 
 }
 
 // Scrubs sets the results of the RBD pool's deep scrubs in status. It needs an active manager.
-func Scrubs(ctx context.Context, c *cephcli.Client, status *argonv1.StoreStatus) error {
+func Scrubs(ctx context.Context, c *cephcli.Client, status *catalogv1.StoreStatus) error {
 	var list struct {
 		Groups []struct {
 			State    string

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -48,9 +49,9 @@ type attachment struct {
 
 	// These fields belong to the run goroutine.
 	paused     bool
-	record     *argonv1.Volume // the newest record seen in this epoch
-	exited     string          // the address of the last gateway that exited cleanly
-	fenced     string          // the address that was blocklisted last
+	record     *catalogv1.Volume // the newest record seen in this epoch
+	exited     string            // the address of the last gateway that exited cleanly
+	fenced     string            // the address that was blocklisted last
 	background sync.WaitGroup
 
 	// waiting completes the sentence "the volume is waiting". It is nil while the volume serves.
@@ -58,7 +59,7 @@ type attachment struct {
 	rollbackDone, rollbackTotal atomic.Int64
 }
 
-func startAttachment(s *Store, v *argonv1.Volume, i *argonv1.RbdImage) *attachment {
+func startAttachment(s *Store, v *catalogv1.Volume, i *argonv1.RbdImage) *attachment {
 	a := &attachment{
 		store: s, id: v.GetMeta().GetId(), epoch: v.GetEpoch(), image: i, record: v,
 		log:   s.Log.With("volume", v.GetMeta().GetName(), "epoch", v.GetEpoch()),
@@ -179,8 +180,8 @@ func (a *attachment) Abandon() {
 
 // Status implements volume.Attachment. Ceph blocks requests instead of failing them, so the reason for
 // a stall comes from the store's status.
-func (a *attachment) Status() *argonv1.VolumeStatus {
-	status := &argonv1.VolumeStatus{
+func (a *attachment) Status() *argonv1.PrimaryStatus {
+	status := &argonv1.PrimaryStatus{
 		VolumeId: a.id, Condition: argonv1.VolumeCondition_VOLUME_CONDITION_SERVING,
 		RollbackDoneBytes: uint64(a.rollbackDone.Load()), RollbackTotalBytes: uint64(a.rollbackTotal.Load()),
 	}

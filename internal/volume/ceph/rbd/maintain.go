@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -27,7 +28,7 @@ const (
 )
 
 // NextTask returns the work that one of a volume's images needs next.
-func NextTask(v *argonv1.Volume, i *argonv1.RbdImage) Task {
+func NextTask(v *catalogv1.Volume, i *argonv1.RbdImage) Task {
 	switch {
 	case i.GetState() == record.RBDRemoving:
 		return TaskRemove
@@ -43,14 +44,14 @@ func NextTask(v *argonv1.Volume, i *argonv1.RbdImage) Task {
 
 // unusedSnapshots returns the generations of the snapshots in Ceph that the volume no longer has. A
 // generation never comes back into use.
-func unusedSnapshots(v *argonv1.Volume, i *argonv1.RbdImage) []uint64 {
+func unusedSnapshots(v *catalogv1.Volume, i *argonv1.RbdImage) []uint64 {
 	return slices.DeleteFunc(slices.Clone(i.GetSnapshotGenerations()), func(generation uint64) bool {
 		return slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetGeneration() == generation })
 	})
 }
 
 // Maintain does the next task for an image, and writes the result or the problem to the volume's record.
-func (s *Store) Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdImage) error {
+func (s *Store) Maintain(ctx context.Context, v *catalogv1.Volume, i *argonv1.RbdImage) error {
 	task, problem := NextTask(v, i), ""
 	err := s.execute(ctx, task, v, i)
 	if err != nil {
@@ -59,7 +60,7 @@ func (s *Store) Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdI
 			return err
 		}
 	}
-	_, recordErr := s.Catalog.UpdateVolume(ctx, v.GetMeta().GetId(), func(next *argonv1.Volume) error {
+	_, recordErr := s.Catalog.UpdateVolume(ctx, v.GetMeta().GetId(), func(next *catalogv1.Volume) error {
 		if now := findImage(next, i.GetName()); now.GetState() == i.GetState() {
 			if now.Problem = problem; err == nil {
 				recordTask(task, next, now, unusedSnapshots(v, i))
@@ -71,7 +72,7 @@ func (s *Store) Maintain(ctx context.Context, v *argonv1.Volume, i *argonv1.RbdI
 }
 
 // recordTask applies the result of a completed task to the volume's record.
-func recordTask(task Task, v *argonv1.Volume, i *argonv1.RbdImage, pruned []uint64) {
+func recordTask(task Task, v *catalogv1.Volume, i *argonv1.RbdImage, pruned []uint64) {
 	switch task {
 	case TaskCreate:
 		i.State = argonv1.RbdImageState_RBD_IMAGE_STATE_READY
@@ -84,7 +85,7 @@ func recordTask(task Task, v *argonv1.Volume, i *argonv1.RbdImage, pruned []uint
 	}
 }
 
-func (s *Store) execute(ctx context.Context, task Task, v *argonv1.Volume, described *argonv1.RbdImage) error {
+func (s *Store) execute(ctx context.Context, task Task, v *catalogv1.Volume, described *argonv1.RbdImage) error {
 	i, err := s.image(ctx, described)
 	if err != nil {
 		return err
@@ -113,7 +114,7 @@ func (s *Store) execute(ctx context.Context, task Task, v *argonv1.Volume, descr
 }
 
 // create creates an empty image or a clone. The target of a move is always empty.
-func (s *Store) create(ctx context.Context, i image, v *argonv1.Volume, described *argonv1.RbdImage) (err error) {
+func (s *Store) create(ctx context.Context, i image, v *catalogv1.Volume, described *argonv1.RbdImage) (err error) {
 	switch base := v.GetBase(); {
 	case base == nil || described != record.RBDImage(v):
 		err = i.create(ctx, v.GetSizeBytes())

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -67,13 +68,13 @@ func (f *fixture) open(t *testing.T, records *storetest.Records) *Store {
 	return &Store{
 		ServerID: storetest.ServerID, Dir: filepath.Dir(f.ceph.Conf), Catalog: records, View: records,
 		Client:    func(context.Context, string) (*cephcli.Client, error) { return f.ceph, nil },
-		Health:    func(string) *argonv1.StoreStatus { return &argonv1.StoreStatus{Full: f.full.Load()} },
+		Health:    func(string) *catalogv1.StoreStatus { return &catalogv1.StoreStatus{Full: f.full.Load()} },
 		ImagePath: func(id string) string { return filepath.Join(f.images, id) },
 		Log:       slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 }
 
-func (f *fixture) create(t *testing.T, records *storetest.Records, v *argonv1.Volume) {
+func (f *fixture) create(t *testing.T, records *storetest.Records, v *catalogv1.Volume) {
 	v.Store, v.StoreName = driver.Engine("big")
 	v.NextReplicaId = rand.Uint32() // The subtests reuse volume IDs.
 	must(t, driver.For(v).Place(v, nil, time.Now()))
@@ -114,8 +115,8 @@ func attach(t *testing.T, s *Store, id string) *attachment {
 	return a.(*attachment)
 }
 
-func newVolume(id string, size uint64, base *argonv1.Base) *argonv1.Volume {
-	return &argonv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Base: base}
+func newVolume(id string, size uint64, base *argonv1.Base) *catalogv1.Volume {
+	return &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Name: id}, SizeBytes: size, Base: base}
 }
 
 func fill(off, n int64, b byte) *volume.Request {
@@ -139,7 +140,7 @@ func (f *fixture) fencing(t *testing.T, restored bool) {
 	old := attach(t, isolated, "v")
 	stale := old.session
 	if restored {
-		records.Change("v", func(v *argonv1.Volume) { record.RBDImage(v).Client = UnknownClient })
+		records.Change("v", func(v *catalogv1.Volume) { record.RBDImage(v).Client = UnknownClient })
 	}
 
 	successor := attach(t, f.open(t, records), "v")
@@ -181,10 +182,10 @@ func (f *fixture) gatewayCrash(t *testing.T) {
 
 func takeSnapshot(t *testing.T, records *storetest.Records, id uint32) *argonv1.Snapshot {
 	t.Helper()
-	records.Change("v", func(v *argonv1.Volume) {
+	records.Change("v", func(v *catalogv1.Volume) {
 		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Id: id, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING})
 	})
-	return record.Snapshot(records.Await(t, "v", func(v *argonv1.Volume) bool { return record.Taken(record.Snapshot(v, id)) }), id)
+	return record.Snapshot(records.Await(t, "v", func(v *catalogv1.Volume) bool { return record.Taken(record.Snapshot(v, id)) }), id)
 }
 
 // memorySink applies an export to a byte slice.
@@ -205,8 +206,8 @@ func (f *fixture) clonesAndSnapshots(t *testing.T) {
 	checkContent(t, "in a new clone", a, first[:24*mib])
 	one := takeSnapshot(t, records, 1)
 
-	records.Change("v", func(v *argonv1.Volume) { v.DesiredSizeBytes = 28 * mib })
-	records.Await(t, "v", func(v *argonv1.Volume) bool { return !record.Growing(v) })
+	records.Change("v", func(v *catalogv1.Volume) { v.DesiredSizeBytes = 28 * mib })
+	records.Await(t, "v", func(v *catalogv1.Volume) bool { return !record.Growing(v) })
 	// RBD zeroes a whole object, the end of an object and its middle in different ways.
 	for _, r := range []*volume.Request{fill(512, 512, 'a'), fill(4*mib, 4*mib, 0), fill(10*mib, 2*mib, 0), fill(13*mib, mib, 0), fill(26*mib, mib, 'b')} {
 		must(t, storetest.Do(a, r))
@@ -228,18 +229,18 @@ func (f *fixture) clonesAndSnapshots(t *testing.T) {
 	clear(exported)
 	export(two, nil, second)
 
-	records.Change("v", func(v *argonv1.Volume) { v.RollbackTo = 1 })
-	records.Await(t, "v", func(v *argonv1.Volume) bool { return v.GetRollbackTo() == 0 })
+	records.Change("v", func(v *catalogv1.Volume) { v.RollbackTo = 1 })
+	records.Await(t, "v", func(v *catalogv1.Volume) bool { return v.GetRollbackTo() == 0 })
 	checkContent(t, "after the rollback", a, first)
 
 	f.create(t, records, newVolume("c", 28*mib, &argonv1.Base{VolumeId: "v", SnapshotId: 2, Flattening: true}))
 	clone := attach(t, s, "c")
 	f.maintain(t, records, "c", TaskFlatten)
-	records.Change("v", func(v *argonv1.Volume) { v.Snapshots = v.Snapshots[:1] })
+	records.Change("v", func(v *catalogv1.Volume) { v.Snapshots = v.Snapshots[:1] })
 	f.maintain(t, records, "v", TaskPrune)
 	remove := func(a *attachment) {
 		a.Abandon()
-		records.Change(a.id, func(v *argonv1.Volume) { v.RbdImages[0].State = record.RBDRemoving })
+		records.Change(a.id, func(v *catalogv1.Volume) { v.RbdImages[0].State = record.RBDRemoving })
 		f.maintain(t, records, a.id, TaskRemove)
 	}
 	remove(a)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -117,7 +118,7 @@ func (a *attachment) runSession() error {
 	close(s.closed)
 	if err != nil && !errors.Is(err, errDetached) {
 		// The gateway may have been fenced. An empty update ends the attachment if it has a successor.
-		err = cmp.Or(a.update(func(*argonv1.Volume, *argonv1.RbdImage) {}), err)
+		err = cmp.Or(a.update(func(*catalogv1.Volume, *argonv1.RbdImage) {}), err)
 	}
 	return err
 }
@@ -142,7 +143,7 @@ func (a *attachment) open() (*session, error) {
 		return nil, err
 	}
 	size := uint64(s.gateway.conns[0].Size)
-	err = a.update(func(v *argonv1.Volume, i *argonv1.RbdImage) {
+	err = a.update(func(v *catalogv1.Volume, i *argonv1.RbdImage) {
 		i.Client = s.address // R1
 		v.SizeBytes = max(v.GetSizeBytes(), min(v.GetDesiredSizeBytes(), size))
 		if !record.Growing(v) {
@@ -229,7 +230,7 @@ func (a *attachment) serve(s *session) error {
 // release records a clean detach and ends the attachment. A gateway that had to be killed stays in
 // the record, so that the next primary fences it.
 func (a *attachment) release() {
-	a.end(cmp.Or(a.update(func(v *argonv1.Volume, i *argonv1.RbdImage) {
+	a.end(cmp.Or(a.update(func(v *catalogv1.Volume, i *argonv1.RbdImage) {
 		if i.GetClient() == a.exited {
 			i.Client = ""
 		}
@@ -239,8 +240,8 @@ func (a *attachment) release() {
 
 // update changes the volume's record in this attachment's epoch. It retries until it succeeds or the
 // attachment has ended, so change may be applied more than once.
-func (a *attachment) update(change func(*argonv1.Volume, *argonv1.RbdImage)) error {
-	v, err := volume.UpdateInEpoch(a.ctx, a.store.Catalog, a.id, a.epoch, func(v *argonv1.Volume) error {
+func (a *attachment) update(change func(*catalogv1.Volume, *argonv1.RbdImage)) error {
+	v, err := volume.UpdateInEpoch(a.ctx, a.store.Catalog, a.id, a.epoch, func(v *catalogv1.Volume) error {
 		i := findImage(v, a.image.GetName())
 		if !record.RBDReady(i) {
 			return fmt.Errorf("RBD image %s is no longer in use: %w", a.image.GetName(), volume.ErrDeposed)

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -44,7 +45,7 @@ func (a *attachment) takeSnapshot(s *session, requested *argonv1.Snapshot) error
 			i.SnapshotGenerations = append(i.SnapshotGenerations, generation)
 		}
 	}
-	err := a.update(func(v *argonv1.Volume, i *argonv1.RbdImage) {
+	err := a.update(func(v *catalogv1.Volume, i *argonv1.RbdImage) {
 		v.Generation++
 		generation = v.GetGeneration()
 		track(i)
@@ -58,7 +59,7 @@ func (a *attachment) takeSnapshot(s *session, requested *argonv1.Snapshot) error
 	if err := a.freeze(s.image.at(generation), requested); err != nil {
 		return err
 	}
-	return a.update(func(v *argonv1.Volume, i *argonv1.RbdImage) {
+	return a.update(func(v *catalogv1.Volume, i *argonv1.RbdImage) {
 		track(i) // If the request was withdrawn meanwhile, the snapshot must still be deleted.
 		if snapshot := record.Snapshot(v, requested.GetId()); snapshot != nil {
 			snapshot.State, snapshot.SizeBytes, snapshot.Created = argonv1.SnapshotState_SNAPSHOT_STATE_READY,
@@ -92,7 +93,7 @@ func (a *attachment) rollBack(s *session) error {
 	if err := a.restore(s, s.image.at(to.GetGeneration())); err != nil {
 		return fmt.Errorf("roll back to snapshot %s: %w", to.GetName(), err)
 	}
-	return a.update(func(v *argonv1.Volume, _ *argonv1.RbdImage) {
+	return a.update(func(v *catalogv1.Volume, _ *argonv1.RbdImage) {
 		if v.GetRollbackTo() == to.GetId() {
 			v.RollbackTo = 0
 		}
@@ -143,7 +144,7 @@ type Snapshot struct {
 
 // OpenSnapshot opens a snapshot of v until ctx is done. If base is not nil, Snapshot.Changed reports the
 // changes since that earlier snapshot. The caller must close the result.
-func (s *Store) OpenSnapshot(ctx context.Context, v *argonv1.Volume, snapshot, base *argonv1.Snapshot) (*Snapshot, error) {
+func (s *Store) OpenSnapshot(ctx context.Context, v *catalogv1.Volume, snapshot, base *argonv1.Snapshot) (*Snapshot, error) {
 	i, err := s.image(ctx, record.RBDImage(v))
 	if err != nil {
 		return nil, err

@@ -21,6 +21,7 @@ import (
 	"sync"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/libdir"
@@ -44,7 +45,7 @@ type Store struct {
 	// Client returns a client for the named store.
 	Client func(ctx context.Context, store string) (*cephcli.Client, error)
 	// Health returns the last observed status of the named store, or nil.
-	Health func(store string) *argonv1.StoreStatus
+	Health func(store string) *catalogv1.StoreStatus
 	// ImagePath returns the path of the raw file of an Argon image on this server.
 	ImagePath func(imageID string) string
 	Log       *slog.Logger
@@ -69,7 +70,7 @@ func (s *Store) Name() argonv1.VolumeStore { return argonv1.VolumeStore_VOLUME_S
 // Attach implements volume.Attacher.
 func (s *Store) Attach(ctx context.Context, req volume.AttachRequest) (volume.Attachment, error) {
 	var image *argonv1.RbdImage
-	v, err := s.Catalog.UpdateVolume(ctx, req.VolumeID, func(v *argonv1.Volume) (err error) {
+	v, err := s.Catalog.UpdateVolume(ctx, req.VolumeID, func(v *catalogv1.Volume) (err error) {
 		if err := volume.Deposed(v, req.Epoch); err != nil {
 			return err
 		}
@@ -96,7 +97,7 @@ func (s *Store) image(ctx context.Context, i *argonv1.RbdImage) (image, error) {
 }
 
 // findImage returns the named image of a volume, or nil if the volume no longer has it.
-func findImage(v *argonv1.Volume, name string) *argonv1.RbdImage {
+func findImage(v *catalogv1.Volume, name string) *argonv1.RbdImage {
 	for _, i := range v.GetRbdImages() {
 		if i.GetName() == name {
 			return i

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer/simfs"
@@ -134,7 +135,7 @@ type realtimeFixture struct {
 
 func newRealtimeFixture(t *testing.T, seed uint64, hooks replica.Hooks) *realtimeFixture {
 	w := &realtimeFixture{T: t, rng: rand.New(rand.NewPCG(seed, 0)), hooks: hooks, records: storetest.NewRecords(), checker: NewChecker(realSectors)}
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: realSize, DesiredReplicas: 3, NextReplicaId: 4}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: "v"}, SizeBytes: realSize, DesiredReplicas: 3, NextReplicaId: 4}
 	for n := range uint32(3) {
 		h := &host{realtimeFixture: w, name: fmt.Sprintf("s%d", n+1), fs: simfs.New(rand.New(rand.NewPCG(seed, uint64(n+1))))}
 		w.hosts = append(w.hosts, h)
@@ -208,7 +209,7 @@ var errOff = errors.New("the server is off")
 type dialer struct{ from *host }
 
 // Dial implements mirror.Dialer.
-func (d dialer) Dial(ctx context.Context, v *argonv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
+func (d dialer) Dial(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, epoch uint64) (mirror.Link, wire.Info, error) {
 	h := d.from.hosts[r.GetId()-1]
 	h.mu.Lock()
 	store := h.store

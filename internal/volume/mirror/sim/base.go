@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -69,7 +70,7 @@ func (w *world) createLateReplica() {
 	if w.late == 0 {
 		return
 	}
-	w.change("create a replica late", func(v *argonv1.Volume) {
+	w.change("create a replica late", func(v *catalogv1.Volume) {
 		r := v.GetReplicas()[w.late-1]
 		r.State, r.Incarnation, r.Based = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC, 1, true
 		r.EqualBefore = mirror.FirstGeneration
@@ -83,7 +84,7 @@ func (w *world) createLateReplica() {
 
 // requestFlatten simulates an operator's request to make the volume independent of its image.
 func (w *world) requestFlatten() {
-	w.change("request flattening", func(v *argonv1.Volume) {
+	w.change("request flattening", func(v *catalogv1.Volume) {
 		v.Base.Flattening = true
 	})
 }

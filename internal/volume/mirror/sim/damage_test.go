@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
@@ -51,7 +52,7 @@ func (w *world) snapshot(t *testing.T) {
 
 // scrub runs a scrub and returns its result.
 func (w *world) scrub() *argonv1.Scrub {
-	w.change("a scrub", func(v *argonv1.Volume) {
+	w.change("a scrub", func(v *catalogv1.Volume) {
 		if v.Scrub == nil {
 			v.Scrub = &argonv1.Scrub{}
 		}

@@ -4,6 +4,7 @@ import (
 	"syscall"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
@@ -43,8 +44,8 @@ func (s *server) reviveDisk() {
 
 // countDiskOnlyFailures counts the replicas that left the in-sync set because of a dead disk while
 // another replica on the same server stayed in it.
-func (w *world) countDiskOnlyFailures(before, after *argonv1.Volume) {
-	in := func(v *argonv1.Volume, s *server) bool {
+func (w *world) countDiskOnlyFailures(before, after *catalogv1.Volume) {
+	in := func(v *catalogv1.Volume, s *server) bool {
 		return s.number <= len(v.GetReplicas()) && v.GetReplicas()[s.number-1].GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
 	}
 	for _, s := range w.servers {

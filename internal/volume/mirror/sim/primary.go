@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -65,10 +65,10 @@ func (w *world) attach(s *server) {
 	w.current = h
 	w.stats.Attachments++
 	var clean bool
-	w.catalog.update(h.alive, func(v *argonv1.Volume) (err error) {
+	w.catalog.update(h.alive, func(v *catalogv1.Volume) (err error) {
 		clean, err = mirror.Take(v, volume.Primary{ServerID: s.name}, time.Unix(0, int64(w.now)))
 		return err
-	}, func(v *argonv1.Volume, err error) {
+	}, func(v *catalogv1.Volume, err error) {
 		if err != nil {
 			h.over = true
 			return
@@ -77,7 +77,7 @@ func (w *world) attach(s *server) {
 	})
 }
 
-func (h *primary) start(v *argonv1.Volume, clean bool) {
+func (h *primary) start(v *catalogv1.Volume, clean bool) {
 	cfg := mirror.DefaultConfig()
 	h.size = int64(v.GetSizeBytes())
 	cfg.Epoch, cfg.Size, cfg.Clean, cfg.Break = v.GetEpoch(), h.size, clean, h.w.opts.Break
@@ -124,7 +124,7 @@ func (h *primary) tick() {
 	}
 }
 
-func (h *primary) observe(v *argonv1.Volume) {
+func (h *primary) observe(v *catalogv1.Volume) {
 	if h.core == nil {
 		return
 	}
@@ -182,9 +182,9 @@ func (h *primary) applyEffects(effects []mirror.Effect) {
 }
 
 func (h *primary) propose() {
-	h.w.catalog.update(h.alive, func(v *argonv1.Volume) error {
+	h.w.catalog.update(h.alive, func(v *catalogv1.Volume) error {
 		return mirror.Apply(v, h.core.SendProposal(), time.Unix(0, int64(h.w.now)))
-	}, func(v *argonv1.Volume, err error) {
+	}, func(v *catalogv1.Volume, err error) {
 		h.do(func(now time.Duration) []mirror.Effect {
 			if err != nil {
 				return h.core.Deposed(now, err)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -49,13 +50,13 @@ func (w *world) randomRequest() {
 	case p < 0.75:
 		w.requestRollback()
 	case p < 0.85 && v.GetSizeBytes() < maxSectors*volume.SectorSize:
-		w.change("resize requested", func(v *argonv1.Volume) {
+		w.change("resize requested", func(v *catalogv1.Volume) {
 			// Never lower the desired size, because a replica may already have grown to it.
 			v.DesiredSizeBytes = max(v.GetDesiredSizeBytes(), v.GetSizeBytes()+uint64(1+w.rng.IntN(6))*volume.SectorSize)
 			v.DesiredSizeBytes = min(v.DesiredSizeBytes, maxSectors*volume.SectorSize)
 		})
 	default:
-		w.change("scrub requested", func(v *argonv1.Volume) {
+		w.change("scrub requested", func(v *catalogv1.Volume) {
 			if v.Scrub == nil {
 				v.Scrub = &argonv1.Scrub{}
 			}
@@ -67,7 +68,7 @@ func (w *world) randomRequest() {
 
 // change traces an operator request and applies it to the volume record immediately, as an API
 // handler would.
-func (w *world) change(what string, change func(*argonv1.Volume)) {
+func (w *world) change(what string, change func(*catalogv1.Volume)) {
 	w.trace("%s", what)
 	w.catalog.alter(change)
 }
@@ -80,8 +81,8 @@ func (w *world) requestRetirement() {
 	}
 	replicas := w.catalog.volume.GetReplicas()
 	id := replicas[w.rng.IntN(len(replicas))].GetId()
-	retire := func(yes bool) func(*argonv1.Volume) {
-		return func(v *argonv1.Volume) {
+	retire := func(yes bool) func(*catalogv1.Volume) {
+		return func(v *catalogv1.Volume) {
 			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
 				if r.Retiring = yes && r.GetId() == id; r.GetRetiring() {
@@ -100,7 +101,7 @@ func (w *world) requestRetirement() {
 func (w *world) requestSnapshot() {
 	id := max(w.catalog.volume.GetNextSnapshotId(), 1)
 	w.kept[id] = &savedSnapshot{read: w.checker.Read(operators, 0, maxSectors)}
-	w.change("snapshot requested", func(v *argonv1.Volume) {
+	w.change("snapshot requested", func(v *catalogv1.Volume) {
 		v.NextSnapshotId = id + 1
 		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Id: id, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING})
 	})
@@ -110,7 +111,7 @@ func (w *world) deleteSnapshot(id uint32) {
 	if w.catalog.volume.GetRollbackTo() == id {
 		return
 	}
-	w.change("snapshot deleted", func(v *argonv1.Volume) {
+	w.change("snapshot deleted", func(v *catalogv1.Volume) {
 		v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool { return s.GetId() == id })
 	})
 }
@@ -142,11 +143,11 @@ func (w *world) rollBackTo(id uint32, content []byte) {
 		}
 		w.rollback = append(w.rollback, w.checker.Write(operators, i, 1, v, true))
 	}
-	w.change("rollback requested", func(v *argonv1.Volume) { v.RollbackTo = id })
+	w.change("rollback requested", func(v *catalogv1.Volume) { v.RollbackTo = id })
 }
 
 // onVolumeChange updates the checker and the statistics after the volume record has changed.
-func (w *world) onVolumeChange(before, after *argonv1.Volume) {
+func (w *world) onVolumeChange(before, after *catalogv1.Volume) {
 	if before.GetRollbackTo() != 0 && after.GetRollbackTo() == 0 {
 		w.trace("rollback complete")
 		for _, id := range w.rollback {
@@ -313,7 +314,7 @@ func (s *server) compact() error {
 }
 
 // requestsDone reports whether all operator requests are complete.
-func requestsDone(v *argonv1.Volume) bool {
+func requestsDone(v *catalogv1.Volume) bool {
 	return v.GetRollbackTo() == 0 && v.GetDesiredSizeBytes() <= v.GetSizeBytes() &&
 		v.GetScrub().GetRequested() == v.GetScrub().GetFinished() &&
 		!slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -54,7 +55,7 @@ func newWorld(o Options) *world {
 
 // build creates the servers and a volume with the given number of in-sync replicas.
 func (w *world) build(replicas int) error {
-	v := &argonv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: volumeID}, SizeBytes: volumeSize, DesiredReplicas: uint32(replicas)}
+	v := &catalogv1.Volume{Meta: &argonv1.Meta{Id: volumeID, Name: volumeID}, SizeBytes: volumeSize, DesiredReplicas: uint32(replicas)}
 	var image []byte
 	if w.based {
 		image = w.makeImage()
@@ -107,7 +108,7 @@ func (w *world) heal() {
 	w.catalog.unavailable = false
 	w.createLateReplica()
 	if w.retireReplicas {
-		w.change("cancel replica retirement", func(v *argonv1.Volume) {
+		w.change("cancel replica retirement", func(v *catalogv1.Volume) {
 			v.DesiredReplicas = uint32(len(v.GetReplicas()))
 			for _, r := range v.GetReplicas() {
 				r.Retiring = false

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -38,7 +39,7 @@ type server struct {
 	up     bool
 	store  *replica.Store
 	// view is the volume record as the server's agent last saw it.
-	view *argonv1.Volume
+	view *catalogv1.Volume
 
 	// lostPower is true if the replica lost unsynced writes and has not rejoined the in-sync set
 	// since.
@@ -77,7 +78,7 @@ func (s *server) open() error {
 }
 
 // observe delivers a volume record to the agent.
-func (s *server) observe(v *argonv1.Volume) {
+func (s *server) observe(v *catalogv1.Volume) {
 	if v.GetMeta().GetRevision() > s.view.GetMeta().GetRevision() {
 		s.view = v
 	}
@@ -287,7 +288,7 @@ func (h *primary) dialled(c *conn, info wire.Info, err error, again func()) {
 // The refused method is called when a replica rejects the primary because the replica is sealed in
 // a higher epoch. The method reads the catalog to find out whether a newer primary has taken over.
 func (h *primary) refused(peer uint32, sealed uint64, again func()) {
-	h.w.catalog.get(h.alive, func(v *argonv1.Volume) {
+	h.w.catalog.get(h.alive, func(v *catalogv1.Volume) {
 		h.do(func(now time.Duration) []mirror.Effect {
 			if v.GetEpoch() != h.epoch {
 				return h.core.Deposed(now, volume.ErrDeposed)

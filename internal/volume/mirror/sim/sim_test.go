@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -271,7 +272,7 @@ func TestRetire(t *testing.T) {
 		}{
 			{[]uint32{1}, 3, 3}, {[]uint32{1}, 2, 2}, {[]uint32{1, 2}, 1, 1}, {[]uint32{1, 2, 3}, 1, 1}, {nil, 3, 3},
 		} {
-			w.change("change the desired replicas", func(v *argonv1.Volume) {
+			w.change("change the desired replicas", func(v *catalogv1.Volume) {
 				v.DesiredReplicas = step.wanted
 				for _, r := range v.GetReplicas() {
 					r.Retiring = slices.Contains(step.retire, r.GetId())

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -183,7 +184,7 @@ func (w *world) link(from, to int) [2]int {
 // unavailable.
 type catalog struct {
 	w           *world
-	volume      *argonv1.Volume
+	volume      *catalogv1.Volume
 	revision    int64
 	unavailable bool
 }
@@ -193,7 +194,7 @@ const catalogPause = 200 * time.Millisecond
 // update changes the volume's record with the semantics of mirror.Catalog: it retries until the
 // outcome is known, or until the alive callback returns false. The simulation may lose a response
 // after the change has been committed.
-func (c *catalog) update(alive func() bool, change func(*argonv1.Volume) error, then func(*argonv1.Volume, error)) {
+func (c *catalog) update(alive func() bool, change func(*catalogv1.Volume) error, then func(*catalogv1.Volume, error)) {
 	w := c.w
 	w.after(w.between(time.Millisecond, 30*time.Millisecond), func() {
 		if !alive() {
@@ -221,14 +222,14 @@ func (c *catalog) update(alive func() bool, change func(*argonv1.Volume) error, 
 }
 
 // get reads the record.
-func (c *catalog) get(alive func() bool, then func(*argonv1.Volume)) {
-	c.update(alive, func(*argonv1.Volume) error { return errReadOnly }, func(_ *argonv1.Volume, _ error) {
+func (c *catalog) get(alive func() bool, then func(*catalogv1.Volume)) {
+	c.update(alive, func(*catalogv1.Volume) error { return errReadOnly }, func(_ *catalogv1.Volume, _ error) {
 		then(proto.CloneOf(c.volume))
 	})
 }
 
 // alter changes the record immediately, as a writer other than the primary would.
-func (c *catalog) alter(change func(*argonv1.Volume)) {
+func (c *catalog) alter(change func(*catalogv1.Volume)) {
 	v := proto.CloneOf(c.volume)
 	change(v)
 	c.commit(v)
@@ -237,7 +238,7 @@ func (c *catalog) alter(change func(*argonv1.Volume)) {
 var errReadOnly = fmt.Errorf("read only")
 
 // commit makes v the current record and notifies the primaries after a random delay.
-func (c *catalog) commit(v *argonv1.Volume) {
+func (c *catalog) commit(v *catalogv1.Volume) {
 	c.revision++
 	v.Meta.Revision = c.revision
 	before := c.volume
@@ -255,7 +256,7 @@ func (c *catalog) commit(v *argonv1.Volume) {
 
 // noteRejoined clears lostPower for the replicas that have rejoined the in-sync set, because their
 // earlier data loss no longer matters.
-func (w *world) noteRejoined(before, after *argonv1.Volume) {
+func (w *world) noteRejoined(before, after *catalogv1.Volume) {
 	for _, r := range after.GetReplicas() {
 		was := before.GetReplicas()[r.GetId()-1]
 		if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_IN_SYNC &&
@@ -266,14 +267,14 @@ func (w *world) noteRejoined(before, after *argonv1.Volume) {
 	w.trace("catalog: epoch %d%s%s", after.GetEpoch(), replicaStates(after), cleanWord(after))
 }
 
-func cleanWord(v *argonv1.Volume) string {
+func cleanWord(v *catalogv1.Volume) string {
 	if v.GetClean() {
 		return " clean"
 	}
 	return ""
 }
 
-func replicaStates(v *argonv1.Volume) string {
+func replicaStates(v *catalogv1.Volume) string {
 	s := ""
 	for _, r := range v.GetReplicas() {
 		s += fmt.Sprintf(" %d:%s/%d", r.GetId(), r.GetState().String()[len("REPLICA_STATE_"):], r.GetIncarnation())

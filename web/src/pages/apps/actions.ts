@@ -4,6 +4,7 @@ import { DesiredState } from "@/gen/argon/v1/machine_pb";
 import { action, type Actions, type Field, nameField, networkField, on } from "@/lib/action";
 import { exactSize } from "@/lib/format";
 import { lines, match, parsePublishedPorts, parseSize, removedKeys } from "@/lib/parse";
+import { createAction, deleteAction, updateAction } from "@/lib/resource";
 import { href, leave, navigate, pathOf } from "@/lib/router";
 import { lifecycleFields, parseHealthCheck, parseLifecycle } from "@/pages/apps/lifecycle";
 import { parseRuntimeOptions, runtimeFields } from "@/pages/apps/options";
@@ -44,7 +45,7 @@ function parseSecret(line: string) {
 }
 
 export const runApp = (job: boolean) =>
-  action(rpc.app.createApp, {
+  createAction("app", {
     label: job ? "Run job" : "Run app",
     fields: {
       name: nameField,
@@ -111,18 +112,17 @@ export const runApp = (job: boolean) =>
   });
 
 function update(app: Live<"app">) {
-  const { spec } = app.record;
-  const template = spec?.template;
+  const template = app.record.spec?.template;
   const container = template?.container;
   return (
     container &&
-    action(rpc.app.setApp, {
+    updateAction("app", {
       ...on(app, "Update", "app update"),
       edit: true,
       description: "Instances are replaced in a rolling update.",
       fields: {
-        image: { ...imageField, value: app.view.image, when: () => !container.bus },
-        pull: { ...pullField, when: (v) => v.image && v.image !== app.view.image },
+        image: { ...imageField, value: app.status.image, when: () => !container.bus },
+        pull: { ...pullField, when: (v) => v.image && v.image !== app.status.image },
         memory: { label: "Memory", flag: "memory", required: true, value: exactSize(template.memoryBytes) },
         env: { ...environmentField, value: container.environment },
       },
@@ -138,14 +138,8 @@ function update(app: Live<"app">) {
         return {
           name: app.name,
           revision: app.meta.revision,
-          spec: {
-            ...spec!,
-            template: {
-              ...template,
-              memoryBytes: parseSize(v.memory) ?? 0n,
-              container: { ...container, imageId, environment },
-            },
-          },
+          spec: { template: { memoryBytes: parseSize(v.memory), container: { imageId, environment } } },
+          paths: ["template.memory_bytes", "template.container.image_id", "template.container.environment"],
         };
       },
     })
@@ -155,14 +149,15 @@ function update(app: Live<"app">) {
 function scale(app: Live<"app">) {
   const { spec } = app.record;
   if (!spec || spec.job || spec.singleton || spec.everywhere) return undefined;
-  return action(rpc.app.setApp, {
+  return updateAction("app", {
     ...on(app, "Scale", "app update"),
     edit: true,
     fields: { instances: { ...instancesField, value: spec.instances } },
     request: (v) => ({
       name: app.name,
       revision: app.meta.revision,
-      spec: { ...spec, instances: Number(v.instances) },
+      spec: { instances: Number(v.instances) },
+      paths: ["instances"],
     }),
   });
 }
@@ -175,13 +170,13 @@ export const rollBackApp = (app: Named, to: number) =>
   });
 
 export function appActions(app: Live<"app">): Actions {
-  const candidates = app.record.history.filter((r) => !r.failure);
+  const candidates = app.status.history.filter((r) => !r.failure);
   const previous = candidates.findLast((r) => !r.unverified) ?? candidates.at(-1);
   return [update(app), scale(app), previous && rollBackApp(app, previous.revision)];
 }
 
 export function appMenu(app: Live<"app">): Actions {
-  const running = app.record.desired === DesiredState.RUNNING;
+  const running = app.status.desired === DesiredState.RUNNING;
   const danger = "All instances stop, and the files outside their volumes are lost.";
   return [
     (!running || !!app.record.spec?.job) &&
@@ -194,7 +189,7 @@ export function appMenu(app: Live<"app">): Actions {
         description: "Instances restart one at a time.",
       }),
     backUp("app", app),
-    action(rpc.app.removeApp, {
+    deleteAction("app", {
       ...on(app, "Remove", "app rm --force"),
       danger: `${danger} The app's revisions and logs are deleted. Its volumes are kept.`,
       request: (_, { acceptedLosses }) => ({ name: app.name, force: true, acceptedLosses }),

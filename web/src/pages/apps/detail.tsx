@@ -5,7 +5,7 @@ import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
 import { live, type Live, type Named } from "@/api/store";
 import { type AppRevision } from "@/gen/argon/v1/app_pb";
-import { type MachineView } from "@/gen/argon/v1/machine_service_pb";
+import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { type Choice } from "@/lib/action";
 import { bytes, count } from "@/lib/format";
 import { param, pathOf } from "@/lib/router";
@@ -30,44 +30,44 @@ interface Props {
 }
 
 function Instances({ app }: Props) {
-  const { spec, revision, runStarted } = app.record;
+  const { spec } = app.record;
   return (
     <>
       <Card title="Details">
         <Facts
           of={{
-            Image: app.view.image,
+            Image: app.status.image,
             Project: app.project,
-            Revision: revision,
+            Revision: app.status.revision,
             "Memory limit": bytes(spec?.template?.memoryBytes),
             "Depends on": <Tags items={spec?.dependsOn.map(dependencyName) ?? []} />,
             ...(spec?.job
               ? {
-                  Tasks: `${app.view.done} done, ${app.view.failed} failed`,
-                  "Last run": <Time at={runStarted} />,
-                  "Next run": <Time at={app.view.nextRun} />,
+                  Tasks: `${app.status.done} done, ${app.status.failed} failed`,
+                  "Last run": <Time at={app.status.runStarted} />,
+                  "Next run": <Time at={app.status.nextRun} />,
                 }
               : {
-                  Healthy: `${app.view.healthy} of ${app.view.desired}`,
-                  "Health check": probeName(app.view),
+                  Healthy: `${app.status.healthy} of ${app.status.desiredInstances}`,
+                  "Health check": probeName(app.record),
                   "Published ports": <Tags items={portNames(spec?.template?.ports)} />,
                 }),
             ...runtimeFacts(spec?.template?.container),
           }}
         />
       </Card>
-      <Table<MachineView>
+      <Table<Machine>
         label="instances"
-        rows={app.view.instances}
+        rows={app.status.instances}
         columns={[
-          col.text("Instance", (i) => i.machine?.meta?.name),
-          col.state((i) => machineState(i.machine)),
-          col.server((i) => i.serverName),
-          col.text("Revision", (i) => i.machine?.instanceOf?.revision, 90),
-          col.text("Starts", (i) => i.machine?.status?.starts, 75),
-          col.text("Address", (i) => machineAddresses(i.machine)[0]),
-          col.text("Detail", (i) => i.machine?.instanceOf?.result?.description || i.machine?.status?.reason),
-          col.text("Last failure", (i) => i.machine?.status?.lastFailure),
+          col.text("Instance", (i) => i.meta?.name),
+          col.state((i) => machineState(i)),
+          col.server((i) => i.status?.serverName),
+          col.text("Revision", (i) => i.status?.instanceOf?.revision, 90),
+          col.text("Starts", (i) => i.status?.starts, 75),
+          col.text("Address", (i) => machineAddresses(i)[0]),
+          col.text("Detail", (i) => i.status?.instanceOf?.result?.description || i.status?.reason),
+          col.text("Last failure", (i) => i.status?.lastFailure),
         ]}
       />
       <WorkloadCharts of={app} />
@@ -82,7 +82,7 @@ function InstanceSelect({ app, any }: Props & { any: string }) {
       label="Instance"
       options={[
         ["", any],
-        ...app.view.instances.map((i): Choice => [String(i.machine?.instanceOf?.number), i.machine?.meta?.name ?? ""]),
+        ...app.status.instances.map((i): Choice => [String(i.status?.instanceOf?.number), i.meta?.name ?? ""]),
       ]}
     />
   );
@@ -145,11 +145,11 @@ function Revisions({ app }: Props) {
   return (
     <Table<AppRevision>
       label="earlier revisions"
-      rows={app.record.history.toReversed()}
+      rows={app.status.history.toReversed()}
       menu={(r) => [rollBackApp(app, r.revision)]}
       columns={[
         col.text("Revision", (r) => r.revision, 90),
-        col.text("Image", (r) => live.image.get(r.spec?.template?.container?.imageId)?.name),
+        col.text("Image", (r) => r.spec?.template?.container?.imageId),
         col.size("Memory", (r) => r.spec?.template?.memoryBytes),
         col.time("Since", (r) => r.since),
         col.text("Failure", (r) => r.failure),
@@ -161,9 +161,9 @@ function Revisions({ app }: Props) {
 export function AppPage({ project, name }: { project: string; name: string }) {
   const app = live.app.find(name, project);
   if (!app) return <NotFound what={`App ${name}`} />;
-  const { revision, updating, problem, waitingFor } = app.record;
-  const updated = app.view.instances.filter(
-    (i) => i.machine?.instanceOf?.revision === revision && machineState(i.machine) === "running",
+  const { revision, updating, problem, waitingFor } = app.status;
+  const updated = app.status.instances.filter(
+    (i) => i.status?.instanceOf?.revision === revision && machineState(i) === "running",
   ).length;
   return (
     <Page title={name} parent={["Apps", "/apps"]} state={appState(app)} actions={appActions(app)} menu={appMenu(app)}>
@@ -171,9 +171,9 @@ export function AppPage({ project, name }: { project: string; name: string }) {
       {updating && (
         <Card title={`Rolling update to revision ${revision}`}>
           <ProgressBar
-            label={`${Math.min(updated, app.view.desired)} of ${count(app.view.desired, "instance")}`}
+            label={`${Math.min(updated, app.status.desiredInstances)} of ${count(app.status.desiredInstances, "instance")}`}
             done={updated}
-            total={app.view.desired}
+            total={app.status.desiredInstances}
           />
         </Card>
       )}

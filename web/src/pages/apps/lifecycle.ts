@@ -1,5 +1,4 @@
-import { type AppDependency, DependencyCondition, UpdateOrder } from "@/gen/argon/v1/app_pb";
-import { type AppView } from "@/gen/argon/v1/app_service_pb";
+import { type App, type AppDependency, DependencyCondition, UpdateOrder } from "@/gen/argon/v1/app_pb";
 import { type Field, type Values } from "@/lib/action";
 import { enumName } from "@/lib/format";
 import { lines, match, parseEnum, parseDuration } from "@/lib/parse";
@@ -72,9 +71,9 @@ export const parseLifecycle = (v: Values) => ({
 export const dependencyName = (d: AppDependency) =>
   `${d.app}:${d.condition ? enumName(DependencyCondition, d.condition) : "started"}${d.optional ? ",optional" : ""}`;
 
-export function probeName(view: AppView): string {
-  const health = view.app?.spec?.template?.container?.health;
-  if (view.usesImageHealthCheck) return "The image's HEALTHCHECK";
+export function probeName({ spec, status }: App): string {
+  const health = spec?.template?.container?.health;
+  if (status?.usesImageHealthCheck) return "The image's HEALTHCHECK";
   if (!health || health.disabled) return "None";
   if (health.port) return `${health.httpPath ? "http" : "tcp"}:${health.port}${health.httpPath}`;
   return `exec:${health.command.join(" ")}`;

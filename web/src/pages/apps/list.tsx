@@ -9,19 +9,19 @@ import { col } from "@/ui/columns";
 import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
 
-export function appState({ record, view }: Live<"app">): string {
-  if (record.desired === DesiredState.REMOVED) return "removing";
-  if (record.spec?.job && record.runEnded) return view.failed ? "failed" : "succeeded";
-  if (record.desired === DesiredState.STOPPED) return "stopped";
-  if (record.waitingFor) return "pending";
-  if (record.spec?.job) return record.run ? "running" : "scheduled";
-  if (record.updatePaused) return "paused";
-  if (record.updating) return "updating";
-  return view.healthy < view.desired ? "degraded" : "running";
+export function appState({ record, status }: Live<"app">): string {
+  if (status.desired === DesiredState.REMOVED) return "removing";
+  if (record.spec?.job && status.runEnded) return status.failed ? "failed" : "succeeded";
+  if (status.desired === DesiredState.STOPPED) return "stopped";
+  if (status.waitingFor) return "pending";
+  if (record.spec?.job) return status.run ? "running" : "scheduled";
+  if (status.updatePaused) return "paused";
+  if (status.updating) return "updating";
+  return status.healthy < status.desiredInstances ? "degraded" : "running";
 }
 
 /** Describes the app's last update if that update was rolled back. */
-export function rollbackNotice({ record: { failedUpdate: f } }: Live<"app">): string {
+export function rollbackNotice({ status: { failedUpdate: f } }: Live<"app">): string {
   return f?.rolledBack ? `Update to revision ${f.revision} failed and was rolled back: ${f.reason}` : "";
 }
 
@@ -37,15 +37,15 @@ function Apps({ jobs }: { jobs: boolean }) {
         col.state(appState),
         col.project(),
         jobs
-          ? col.text("Tasks done", (a) => `${a.view.done} of ${a.record.spec?.job?.tasks}`, 110)
-          : col.text("Healthy", (a) => `${a.view.healthy} of ${a.view.desired}`, 100),
-        col.text("Image", (a) => a.view.image),
+          ? col.text("Tasks done", (a) => `${a.status.done} of ${a.record.spec?.job?.tasks}`, 110)
+          : col.text("Healthy", (a) => `${a.status.healthy} of ${a.status.desiredInstances}`, 100),
+        col.text("Image", (a) => a.status.image),
         jobs
           ? col.text("Schedule", (a) => a.record.spec?.job?.schedule)
           : col.tags("Ports", (a) => portNames(a.record.spec?.template?.ports)),
-        jobs && col.time("Next run", (a) => a.view.nextRun),
+        jobs && col.time("Next run", (a) => a.status.nextRun),
         col.text("Problem", (a) =>
-          a.record.waitingFor ? `waiting for ${a.record.waitingFor}` : a.record.problem || rollbackNotice(a),
+          a.status.waitingFor ? `waiting for ${a.status.waitingFor}` : a.status.problem || rollbackNotice(a),
         ),
       ]}
     />
@@ -76,7 +76,7 @@ function Secrets() {
       columns={[
         col.name(),
         col.project(),
-        col.tags("Used by", (s) => s.record.status?.apps.concat(s.record.status.machines) ?? []),
+        col.tags("Used by", (s) => s.status.apps.concat(s.status.machines)),
         col.time("Changed", (s) => s.record.status?.since),
       ]}
       menu={(s) => [secretKind.edit(s.record), secretKind.remove(s.record, "The secret's value is lost.")]}

@@ -1,5 +1,5 @@
 import { rpc } from "@/api/rpc";
-import { type Live, live, type Named } from "@/api/store";
+import { type Live, type Named } from "@/api/store";
 import { DesiredState, type Machine, MachineState } from "@/gen/argon/v1/machine_pb";
 import {
   action,
@@ -15,21 +15,23 @@ import {
 import { bytes, enumName, exactSize } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { parseSize } from "@/lib/parse";
+import { deleteAction, updateAction } from "@/lib/resource";
 import { leave, pathOf } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
+import { volumesOf } from "@/pages/machines/devices";
 import { editHardware } from "@/pages/machines/hardware";
 import { convertTemplate, editScheduling } from "@/pages/machines/scheduling";
 import { Bullets, Failure } from "@/ui/display";
 
 export function machineState(machine?: Machine): string {
-  if (machine?.run?.desired === DesiredState.REMOVED) return "removing";
+  if (machine?.status?.desired === DesiredState.REMOVED) return "removing";
   if (machine?.spec?.template) return "template";
-  if (machine?.assignment?.migration) return "migrating";
+  if (machine?.status?.migration) return "migrating";
   if (machine?.status?.state === MachineState.RUNNING && machine.status.unhealthy) return "unhealthy";
   return enumName(
     MachineState,
     machine?.status?.state ||
-      (machine?.run?.desired === DesiredState.RUNNING ? MachineState.PENDING : MachineState.STOPPED),
+      (machine?.status?.desired === DesiredState.RUNNING ? MachineState.PENDING : MachineState.STOPPED),
   );
 }
 
@@ -62,16 +64,14 @@ export const restartMachine = (m: Named) =>
   action(rpc.machine.restartMachine, { ...on(m, "Restart", "machine restart"), ...powerFields(m) });
 
 export function removeMachine(m: Live<"machine">) {
-  const owned = (m.record.spec?.volumeIds ?? [])
-    .flatMap((id) => live.volume.get(id) ?? [])
-    .filter((v) => v.record.ownerMachineId === m.id);
+  const owned = volumesOf(m).filter((v) => v.status.ownerMachineId === m.id);
   const disks = (
     <>
       All data on these disks is lost, unless you keep them:
-      <Bullets items={owned.map((v) => `${v.name} (${bytes(v.record.sizeBytes)})`)} />
+      <Bullets items={owned.map((v) => `${v.name} (${bytes(v.status.sizeBytes)})`)} />
     </>
   );
-  return action(rpc.machine.removeMachine, {
+  return deleteAction("machine", {
     ...removal(m, "machine", owned.length ? disks : "The machine's configuration and addresses are lost."),
     description: "A running machine must be powered off. Disks that were attached after its creation are kept.",
     fields: { force: forceField, keep: { label: "Keep the disks", type: "checkbox", flag: "keep-volumes" } },
@@ -122,7 +122,7 @@ const migrate = (m: Named) =>
   });
 
 const edit = (m: Live<"machine">) =>
-  action(rpc.machine.setMachine, {
+  updateAction("machine", {
     ...on(m, "Edit", "machine set"),
     edit: true,
     fields: {
@@ -134,7 +134,7 @@ const edit = (m: Live<"machine">) =>
       name: m.name,
       revision: m.meta.revision,
       spec: { cpus: Number(v.cpus), memoryBytes: parseSize(v.memory_bytes) },
-      updateMask: { paths: changed.filter((name) => name !== "protect") },
+      paths: changed.filter((name) => name !== "protect"),
       deletionProtection: !!v.protect,
     }),
   });
@@ -158,16 +158,16 @@ const unpause = (m: Named) =>
 
 export function powerActions(m: Live<"machine">): Actions {
   if (m.record.spec?.template) return [copy(m)];
-  if (m.record.assignment?.migration)
+  if (m.status.migration)
     return [
       action(rpc.machine.cancelMigration, {
         ...on(m, "Cancel migration", "machine migrate --cancel"),
         immediate: true,
       }),
     ];
-  switch (m.record.run?.desired) {
+  switch (m.status.desired) {
     case DesiredState.RUNNING:
-      return [m.record.run?.paused && unpause(m), stopMachine(m), restartMachine(m), migrate(m)];
+      return [m.status.paused && unpause(m), stopMachine(m), restartMachine(m), migrate(m)];
     case DesiredState.SUSPENDED:
       return [action(rpc.machine.resumeMachine, { ...on(m, "Resume", "machine resume"), immediate: true })];
     default:
@@ -179,7 +179,7 @@ export function machineMenu(m: Live<"machine">): Actions {
   const running = machineState(m.record) === "running";
   return [
     edit(m),
-    action(rpc.machine.setMachine, labelEditor(m, "machine")),
+    updateAction("machine", labelEditor(m, "machine")),
     editHardware(m),
     editScheduling(m),
     backUp("machine", m, { running }),

@@ -1,8 +1,6 @@
-import { rpc } from "@/api/rpc";
 import { live, names } from "@/api/store";
 import { FailoverPolicy, Firmware } from "@/gen/argon/v1/machine_pb";
 import {
-  action,
   creation,
   type Field,
   labelsField,
@@ -13,6 +11,7 @@ import {
   storeField,
 } from "@/lib/action";
 import { lines, parseEnum, parseLabels, parsePublishedPorts, parseSize } from "@/lib/parse";
+import { createAction } from "@/lib/resource";
 import { href, navigate, pathOf } from "@/lib/router";
 import { schedulingFields, schedulingSpec } from "@/pages/machines/scheduling";
 import { diskImages, imageImports, imagesOfFormat } from "@/pages/storage/images";
@@ -100,21 +99,21 @@ const fields = (): Record<string, Field> => ({
 });
 
 const createMachine = () =>
-  action(rpc.machine.createMachine, {
+  createAction("machine", {
     ...creation("machine"),
     fields: fields(),
     request: (v) => ({
       name: v.name,
-      image: v.image,
-      cd: v.cd,
-      diskBytes: parseSize(v.disk || v.emptyDisk),
-      replicas: Number(v.replicas),
-      storage: v.store ? { store: v.store } : undefined,
-      on: v.on,
       labels: parseLabels(v.labels),
-      stopped: !!v.stopped,
       deletionProtection: !!v.protect,
       spec: {
+        image: v.image,
+        cd: v.cd,
+        diskBytes: parseSize(v.disk || v.emptyDisk),
+        replicas: Number(v.replicas),
+        storage: v.store ? { store: v.store } : undefined,
+        on: v.on,
+        stopped: !!v.stopped,
         cpus: Number(v.cpus),
         memoryBytes: parseSize(v.memory),
         volumeIds: lines(v.volume),

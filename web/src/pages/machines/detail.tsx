@@ -32,14 +32,14 @@ export function portNames(ports: PublishedPort[] = []) {
 }
 
 function Summary({ machine }: { machine: Live<"machine"> }) {
-  const { spec, status, assignment } = machine.record;
-  const last = assignment?.lastMigration;
+  const { spec, status } = machine.record;
+  const last = status?.lastMigration;
   return (
     <>
       <Card title="Details">
         <Facts
           of={{
-            Server: serverLink(machine.view.serverName),
+            Server: serverLink(machine.status.serverName),
             Project: machine.project,
             Size: `${count(spec?.cpus ?? 0, "vCPU")}, ${bytes(spec?.memoryBytes)}`,
             Hardware: [
@@ -50,14 +50,14 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
               .filter(Boolean)
               .join(", "),
             "CPU type": spec?.model?.cpuType,
-            "Machine version": machine.record.machineVersion,
+            "Machine version": spec?.machineVersion,
             "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
             "Start order": spec?.startOrder ? `${spec.startOrder}, delay ${spec.startDelay?.seconds ?? 0}s` : "",
             "Required server labels": pairs(spec?.serverLabels ?? {}).join(", "),
             "CPU pinning": spec?.cpuset,
             "Huge pages": spec?.hugePageBytes ? bytes(spec.hugePageBytes) : "",
             "Host devices": spec?.devicePools
-              .map((pool, i) => `${pool} (${assignment?.devices[i]?.address ?? "not allocated"})`)
+              .map((pool, i) => `${pool} (${status?.devices[i]?.address ?? "not allocated"})`)
               .join(", "),
             "State changed": <Time at={status?.since} />,
             Guest: [status?.guest?.hostname, status?.guest?.os].filter(Boolean).join(", "),
@@ -77,7 +77,7 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
 export function MachinePage({ project, name }: { project: string; name: string }) {
   const machine = live.machine.find(name, project);
   if (!machine) return <NotFound what={`Machine ${name}`} />;
-  const { view, record } = machine;
+  const { status, record } = machine;
   const mayConnect = can(rpc.machine.console, project);
   return (
     <Page
@@ -90,13 +90,13 @@ export function MachinePage({ project, name }: { project: string; name: string }
       <Notices
         tone="idle"
         items={[
-          record.status?.reason,
-          ...view.activity,
-          ...view.pendingHotplug,
-          ...view.pendingRestart.map((change) => `At the next start: ${change}`),
+          status.reason,
+          ...status.activity,
+          ...status.pendingHotplug,
+          ...status.pendingRestart.map((change) => `At the next start: ${change}`),
         ]}
       />
-      <Notices items={[record.status?.devicesDetail, record.status?.limitsDetail, ...view.closedPorts]} />
+      <Notices items={[status.devicesDetail, status.limitsDetail, ...status.closedPorts]} />
       <TaskTable tasks={runningTasks().filter((t) => t.record.subjectId === machine.id)} />
       <Tabs
         base={pathOf("machines", machine)}

@@ -1,11 +1,12 @@
 import { rpc } from "@/api/rpc";
 import { live, type Live } from "@/api/store";
 import { CheckpointPurpose, CheckpointState } from "@/gen/argon/v1/checkpoint_pb";
-import { type NetworkInterface } from "@/gen/argon/v1/machine_pb";
+import { type MachineSpec, type NetworkInterface } from "@/gen/argon/v1/machine_pb";
 import { Medium } from "@/gen/argon/v1/volume_pb";
 import { action, type Field, nameField, networkField, on, removal, sizeField, type Values } from "@/lib/action";
 import { enumName } from "@/lib/format";
 import { lines, parseNicOptions, parseSize } from "@/lib/parse";
+import { updateAction } from "@/lib/resource";
 import { imagesOfFormat } from "@/pages/storage/images";
 import { freeVolumes, resizeVolume, Snapshots, volumeColumns } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
@@ -31,19 +32,28 @@ interface Props {
   machine: Live<"machine">;
 }
 
-const volumesOf = (m: Live<"machine">) => (m.record.spec?.volumeIds ?? []).flatMap((id) => live.volume.get(id) ?? []);
+export const volumesOf = (m: Live<"machine">) =>
+  m.status.volumeNames.flatMap((name) => live.volume.find(name, m.project) ?? []);
+
+/** Edits a list in the machine's latest spec, so that changes made while the dialog was open are kept. */
+function editList<Spec>(machine: Live<"machine">, path: string, edit: (spec: MachineSpec) => Spec) {
+  const { meta, record } = live.machine.get(machine.id) ?? machine;
+  return { name: machine.name, revision: meta.revision, spec: edit(record.spec!), paths: [path] };
+}
 
 export function MachineDisks({ machine }: Props) {
   const { name, project } = machine;
-  const set = rpc.machine.setMachine;
   const add = (v: Values) => ["machine", "disk", "add", name, v.name || "VOLUME"];
   const detach = (volume: Live<"volume">) =>
-    volume.record.medium === Medium.CD
-      ? action(set, { ...on(machine, "Eject", "machine cd eject"), request: () => ({ name, ejectCd: true }) })
-      : action(set, {
+    volume.status.medium === Medium.CD
+      ? updateAction("machine", {
+          ...on(machine, "Eject", "machine cd eject"),
+          request: () => ({ name, paths: ["cd"] }),
+        })
+      : updateAction("machine", {
           ...on(volume, "Detach", `machine disk rm ${name}`),
           danger: "The guest loses access to the disk. The volume is kept.",
-          request: () => ({ name, detach: [volume.name] }),
+          request: () => ({ name, spec: { detach: [volume.name] } }),
         });
   return (
     <List
@@ -52,26 +62,27 @@ export function MachineDisks({ machine }: Props) {
       columns={volumeColumns()}
       menu={(v) => [resizeVolume(v), detach(v)]}
       actions={[
-        action(set, {
+        updateAction("machine", {
           label: "Insert CD",
           project,
           fields: { image: { label: "ISO image", required: true, options: imagesOfFormat("iso") } },
           command: (v) => ["machine", "cd", "insert", name, v.image],
-          request: (v) => ({ name, insertCd: v.image }),
+          request: (v) => ({ name, spec: { cd: v.image } }),
         }),
-        action(set, {
+        updateAction("machine", {
           label: "Attach volume",
+          pin: machine.pin,
           project,
           fields: { name: { label: "Volume", required: true, options: freeVolumes } },
           command: add,
-          request: (v) => ({ name, attach: [v.name] }),
+          request: (v) => editList(machine, "volume_ids", (s) => ({ volumeIds: [...s.volumeIds, v.name] })),
         }),
-        action(set, {
+        updateAction("machine", {
           label: "Add disk",
           project,
           fields: { name: nameField, size: sizeField },
           command: add,
-          request: (v) => ({ name, createDisks: [{ name: v.name, sizeBytes: parseSize(v.size) }] }),
+          request: (v) => ({ name, spec: { newDisks: [{ name: v.name, sizeBytes: parseSize(v.size) }] } }),
         }),
       ]}
     />
@@ -80,11 +91,12 @@ export function MachineDisks({ machine }: Props) {
 
 export function MachineNics({ machine }: Props) {
   const { name, project } = machine;
-  const rows = machine.record.spec?.networks.map((nic, i) => ({
-    ...nic,
-    project,
-    name: machine.view.networkNames[i] || "user",
-  }));
+  const rows = machine.record.spec?.networks.map((nic) => ({ ...nic, project, name: nic.networkId || "user" }));
+  const replace = ({ mac }: NetworkInterface, edit: (nic: NetworkInterface) => NetworkInterface[]) =>
+    editList(machine, "networks", ({ networks }) => {
+      if (!networks.some((n) => n.mac === mac)) throw new Error(`Machine ${name} no longer has NIC ${mac}.`);
+      return { networks: networks.flatMap((n) => (n.mac === mac ? edit(n) : n)) };
+    });
   return (
     <List<NetworkInterface & { name: string; project: string }>
       label="NICs"
@@ -97,26 +109,23 @@ export function MachineNics({ machine }: Props) {
         col.tags("Options", (n) => nicOptions(n)),
       ]}
       menu={(nic) => [
-        action(rpc.machine.setMachine, {
+        updateAction("machine", {
           label: "Edit NIC options",
           pin: machine.pin,
           project,
           fields: { options: { ...nicOptionsField, value: nicOptions(nic) } },
           command: (v) => ["machine", "network", "set", name, nicArgument(nic.name, v.options)],
-          request: (v) => ({
-            name,
-            leaveNetworks: [nic.name],
-            joinNetworks: [{ networkId: nic.name, ...parseNicOptions(v.options) }],
-          }),
+          request: (v) => replace(nic, (n) => [{ ...n, ...parseNicOptions(v.options) }]),
         }),
-        action(rpc.machine.setMachine, {
+        updateAction("machine", {
           ...on(nic, "Remove NIC", `machine network rm ${name}`),
+          pin: machine.pin,
           danger: "The machine loses its addresses and connections in this network.",
-          request: () => ({ name, leaveNetworks: [nic.name] }),
+          request: () => replace(nic, () => []),
         }),
       ]}
       actions={[
-        action(rpc.machine.setMachine, {
+        updateAction("machine", {
           label: "Add NIC",
           pin: machine.pin,
           project,
@@ -132,10 +141,13 @@ export function MachineNics({ machine }: Props) {
             name,
             nicArgument(v.network, v.options) + (v.ip && `,ip=${v.ip}`),
           ],
-          request: (v) => ({
-            name,
-            joinNetworks: [{ networkId: v.network, addresses: lines(v.ip), ...parseNicOptions(v.options) }],
-          }),
+          request: (v) =>
+            editList(machine, "networks", ({ networks }) => {
+              if (networks.some((n) => n.networkId === v.network))
+                throw new Error(`Machine ${name} is already in network ${v.network}.`);
+              const nic = { networkId: v.network, addresses: lines(v.ip), ...parseNicOptions(v.options) };
+              return { networks: [...networks, nic] };
+            }),
         }),
       ]}
     />

@@ -1,13 +1,13 @@
-import { rpc } from "@/api/rpc";
 import { type Live } from "@/api/store";
 import { Watchdog } from "@/gen/argon/v1/machine_pb";
-import { action, on } from "@/lib/action";
+import { on } from "@/lib/action";
+import { updateAction } from "@/lib/resource";
 
 const watchdogs: Record<string, Watchdog> = { restart: Watchdog.RESTART, stop: Watchdog.STOP, off: Watchdog.OFF };
 
 export function editHardware(m: Live<"machine">) {
   const model = m.record.spec?.model;
-  return action(rpc.machine.setMachine, {
+  return updateAction("machine", {
     ...on(m, "Change hardware", "machine set"),
     description: "The machine must be stopped to change its CPU type or its watchdog.",
     edit: true,
@@ -32,15 +32,17 @@ export function editHardware(m: Live<"machine">) {
         flag: "machine-version",
         hint: "The version of QEMU's virtual hardware, from the next start.",
         suggestions: () => ["newest"],
-        value: m.record.machineVersion || "newest",
+        value: m.record.spec?.machineVersion || "newest",
       },
     },
     request: (v, { changed }) => ({
       name: m.name,
       revision: m.meta.revision,
-      spec: { model: { cpuType: v.cpu_type, watchdog: watchdogs[v.watchdog] } },
-      updateMask: { paths: changed.filter((name) => name !== "version").map((name) => `model.${name}`) },
-      machineVersion: changed.includes("version") ? v.version.replace(/^newest$/, "") : undefined,
+      spec: {
+        model: { cpuType: v.cpu_type, watchdog: watchdogs[v.watchdog] },
+        machineVersion: v.version.replace(/^newest$/, ""),
+      },
+      paths: changed.map((name) => (name === "version" ? "machine_version" : `model.${name}`)),
     }),
   });
 }

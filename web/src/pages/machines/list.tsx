@@ -5,6 +5,7 @@ import { can } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
 import { type Action, commandLine } from "@/lib/action";
 import { count, pairs } from "@/lib/format";
+import { writing } from "@/lib/resource";
 import { currentProject, href, navigate, param, pathOf } from "@/lib/router";
 import {
   machineAddresses,
@@ -59,14 +60,14 @@ function bulk(machines: Live<"machine">[], single: (m: Live<"machine">) => Actio
 }
 
 /** Returns the vCPUs and memory that a machine has now. The spec may apply only after a restart. */
-const currentSize = ({ record, view }: Live<"machine">) =>
-  (view.pendingRestart.length > 0 && record.assignment?.activeHardware) || record.spec;
+const currentSize = ({ record, status }: Live<"machine">) =>
+  (status.pendingRestart.length > 0 && status.activeHardware) || record.spec;
 
 export const machineColumns = (): TableProps<Live<"machine">>["columns"] => [
   col.name((m) => pathOf("machines", m)),
   col.state((m) => machineState(m.record)),
   col.project(),
-  col.server((m) => m.view.serverName),
+  col.server((m) => m.status.serverName),
   col.text("vCPUs", (m) => currentSize(m)?.cpus, 75),
   col.size("Memory", (m) => currentSize(m)?.memoryBytes),
   {
@@ -107,7 +108,7 @@ function Toolbar({ selected }: { selected: Live<"machine">[] }) {
         ) : (
           <button
             class="primary"
-            disabled={!can(rpc.machine.createMachine, currentProject.value)}
+            disabled={!can(writing("machine", rpc.resource.createResource), currentProject.value)}
             onClick={() => navigate(href("/machines/new"))}
           >
             Create machine
@@ -122,7 +123,7 @@ export function MachinesPage() {
   const [keys, set] = useState(new Set<string>());
   const [state, server] = [param("state"), param("server")];
   const rows = live.machine.visible.filter(
-    (m) => (!state || machineState(m.record) === state) && (!server || m.view.serverName === server),
+    (m) => (!state || machineState(m.record) === state) && (!server || m.status.serverName === server),
   );
   return (
     <Page title="Machines">

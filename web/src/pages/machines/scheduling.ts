@@ -1,9 +1,9 @@
-import { rpc } from "@/api/rpc";
 import { type Live } from "@/api/store";
 import { type MachineSpec } from "@/gen/argon/v1/machine_pb";
-import { action, type Field, on, type Values } from "@/lib/action";
+import { type Field, on, type Values } from "@/lib/action";
 import { exactSize, pairs } from "@/lib/format";
 import { commaList, match, parseLabels, parseSize } from "@/lib/parse";
+import { updateAction } from "@/lib/resource";
 
 /** The fields that decide when and where a machine starts. Their names are update mask paths. */
 export const schedulingFields = (spec?: MachineSpec): Record<string, Field> => ({
@@ -57,24 +57,19 @@ export const schedulingSpec = (v: Values) => ({
 });
 
 export const editScheduling = (m: Live<"machine">) =>
-  action(rpc.machine.setMachine, {
+  updateAction("machine", {
     ...on(m, "Change placement", "machine set"),
     description: "The machine must be stopped to change its CPU pinning, huge pages or host devices.",
     edit: true,
     fields: schedulingFields(m.record.spec),
-    request: (v, { changed }) => ({
-      name: m.name,
-      revision: m.meta.revision,
-      spec: schedulingSpec(v),
-      updateMask: { paths: changed },
-    }),
+    request: (v, { changed }) => ({ name: m.name, revision: m.meta.revision, spec: schedulingSpec(v), paths: changed }),
   });
 
 export function convertTemplate(m: Live<"machine">) {
   const template = !m.record.spec?.template;
-  return action(rpc.machine.setMachine, {
+  return updateAction("machine", {
     ...on(m, template ? "Convert to template" : "Convert to machine", `machine set --template=${template}`),
     description: "A template can be cloned but not started.",
-    request: () => ({ name: m.name, spec: { template }, updateMask: { paths: ["template"] } }),
+    request: () => ({ name: m.name, spec: { template }, paths: ["template"] }),
   });
 }

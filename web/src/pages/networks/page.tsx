@@ -11,8 +11,8 @@ import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
 
 const workloads = () => [
-  ...live.machine.visible.map((m) => m.view),
-  ...live.app.visible.flatMap((a) => a.view.instances),
+  ...live.machine.visible.map((m) => m.record),
+  ...live.app.visible.flatMap((a) => a.status.instances),
 ];
 const machineNames = (project: string) => names(live.machine.in(project));
 
@@ -66,16 +66,16 @@ function Networks() {
 }
 
 function Addresses() {
-  const rows = workloads().flatMap(({ machine, networkNames, serverName }) =>
-    (machine?.spec?.networks ?? []).flatMap(({ addresses, mac }, i) =>
+  const rows = workloads().flatMap(({ meta, spec, status }) =>
+    (spec?.networks ?? []).flatMap(({ addresses, mac, networkId }) =>
       addresses.map((ip) => ({
         id: mac + ip,
         ip,
         mac,
-        serverName,
-        network: networkNames[i],
-        name: machine?.meta?.name,
-        project: machine?.meta?.project || "default",
+        serverName: status?.serverName,
+        network: networkId,
+        name: meta?.name,
+        project: meta?.project || "default",
       })),
     ),
   );

@@ -122,7 +122,7 @@ export function ServerPage({ name }: { name: string }) {
           Machines: (
             <List
               label="machines"
-              rows={live.machine.visible.filter((m) => m.view.serverName === name)}
+              rows={live.machine.visible.filter((m) => m.status.serverName === name)}
               columns={machineColumns()}
               menu={powerActions}
             />

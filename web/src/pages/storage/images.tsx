@@ -1,8 +1,9 @@
 import { rpc } from "@/api/rpc";
-import { live, type Live, type Named, names, serverName } from "@/api/store";
+import { live, type Live, type Named, names } from "@/api/store";
 import { importImage, uploadImage } from "@/api/upload";
 import { TaskState } from "@/gen/argon/v1/task_service_pb";
 import { action, type Action, type Field, nameField, on, removal, type Values } from "@/lib/action";
+import { deleteAction, getAction } from "@/lib/resource";
 import { resolveImage } from "@/pages/storage/registries";
 import { TaskTable } from "@/pages/tasks";
 import { col } from "@/ui/columns";
@@ -11,12 +12,12 @@ import { List } from "@/ui/table";
 import { toastError } from "@/ui/toast";
 
 export const imagesOfFormat = (format: string) => (project: string) =>
-  names(live.image.in(project).filter((i) => i.record.sourceFormat === format));
+  names(live.image.in(project).filter((i) => i.status.sourceFormat === format));
 export const diskImages = (project: string) =>
   names(
     live.image
       .in(project)
-      .filter((i) => !["app", "app-disk", "iso", "kernel", "initrd"].includes(i.record.sourceFormat)),
+      .filter((i) => !["app", "app-disk", "iso", "kernel", "initrd"].includes(i.status.sourceFormat)),
   );
 
 export function imageImports(): Action[] {
@@ -57,7 +58,7 @@ export function imageImports(): Action[] {
 }
 
 const remove = (image: Named) =>
-  action(rpc.image.removeImage, {
+  deleteAction("image", {
     ...removal(image, "image", "All copies of the image are deleted."),
     fields: {
       flatten: { label: "First flatten the volumes that are based on the image", type: "checkbox", flag: "flatten" },
@@ -85,16 +86,16 @@ const prune = () =>
   });
 
 const showConfig = (subject: Named) =>
-  action(rpc.image.getImage, {
+  getAction("image", {
     ...on(subject, "Show configuration", "image show"),
-    done({ image }) {
-      const config = image?.config;
+    done({ status }) {
+      const config = status?.config;
       const labels = Object.entries(config?.labels ?? {}).map((label) => label.join("="));
       return (
         <Facts
           of={{
-            Tags: image?.tags.join(" "),
-            Digest: image?.sourceDigest,
+            Tags: status?.tags.join(" "),
+            Digest: status?.sourceDigest,
             Entrypoint: config?.entrypoint.join(" "),
             Command: config?.command.join(" "),
             User: config?.user,
@@ -125,17 +126,17 @@ export function Images() {
         label="images"
         rows={live.image.visible}
         actions={[...imageImports(), pull(), prune()]}
-        menu={(i) => [i.record.config && showConfig(i), remove(i)]}
+        menu={(i) => [i.status.config && showConfig(i), remove(i)]}
         columns={[
           col.name(),
           col.state((i) =>
-            i.record.removing ? "removing" : i.record.copies.every((c) => c.ready) ? "ready" : "copying",
+            i.meta.deleting ? "removing" : i.status.copies.every((c) => c.ready) ? "ready" : "copying",
           ),
           col.project(),
-          col.text("Format", (i) => i.record.sourceFormat, 90),
-          col.size("Size", (i) => i.record.sizeBytes),
-          col.tags("Servers", (i) => i.record.copies.map((c) => serverName(c.serverId))),
-          col.text("Source", (i) => i.record.source),
+          col.text("Format", (i) => i.status.sourceFormat, 90),
+          col.size("Size", (i) => i.status.sizeBytes),
+          col.tags("Servers", (i) => i.status.servers),
+          col.text("Source", (i) => i.status.source),
           col.time("Created", (i) => i.meta.created),
         ]}
       />

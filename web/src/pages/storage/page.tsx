@@ -17,6 +17,7 @@ import {
 } from "@/lib/action";
 import { enumName, exactSize } from "@/lib/format";
 import { lines, parseSize } from "@/lib/parse";
+import { createAction, deleteAction, updateAction } from "@/lib/resource";
 import { backUp } from "@/pages/backups/actions";
 import { machineState } from "@/pages/machines/actions";
 import { Images } from "@/pages/storage/images";
@@ -28,13 +29,13 @@ import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
 
 function shareActions(share: Live<"share">): Actions {
-  const { name, project, view } = share;
+  const { name, project, record } = share;
   return [
-    action(rpc.share.setShare, {
+    updateAction("share", {
       label: "Resize",
       pin: share.pin,
       project,
-      fields: { size: { label: "Size", required: true, value: exactSize(view.spec?.sizeBytes) } },
+      fields: { size: { label: "Size", required: true, value: exactSize(record.spec?.sizeBytes) } },
       command: (v) => ["share", "resize", name, v.size],
       request: (v) => ({ name, spec: { sizeBytes: parseSize(v.size) } }),
     }),
@@ -47,12 +48,12 @@ function shareActions(share: Live<"share">): Actions {
       request: (v) => ({ name, snapshot: v.name }),
     }),
     backUp("share", share),
-    action(rpc.share.removeShare, removal(share, "share", "All files and snapshots in the share are lost.")),
+    deleteAction("share", removal(share, "share", "All files and snapshots in the share are lost.")),
   ];
 }
 
 function Shares() {
-  const add = action(rpc.share.createShare, {
+  const add = createAction("share", {
     ...creation("share"),
     fields: { name: nameField, size: sizeField, replicas: replicasField, store: storeField, network: networkField },
     request: (v) => ({
@@ -68,13 +69,13 @@ function Shares() {
       menu={shareActions}
       columns={[
         col.name(),
-        col.state((s) => machineState(s.view.fileServer?.machine)),
+        col.state((s) => machineState(s.status.fileServer)),
         col.project(),
-        col.meter("Used", (s) => [s.view.usage?.usedBytes, s.view.spec?.sizeBytes]),
-        col.text("Address", (s) => s.view.addresses[0]),
-        col.tags("Used by", (s) => s.view.users),
-        col.tags("Snapshots", (s) => s.view.snapshots),
-        col.text("Problem", (s) => s.view.problem),
+        col.meter("Used", (s) => [s.status.usage?.usedBytes, s.record.spec?.sizeBytes]),
+        col.text("Address", (s) => s.status.addresses[0]),
+        col.tags("Used by", (s) => s.status.users),
+        col.tags("Snapshots", (s) => s.status.snapshots),
+        col.text("Problem", (s) => s.status.problem),
       ]}
     />
   );
@@ -132,7 +133,7 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
 }
 
 function Stores() {
-  const add = action(rpc.store.createStore, {
+  const add = createAction("store", {
     ...creation("store", "Create Ceph store"),
     danger: "The devices are formatted.",
     fields: {
@@ -149,12 +150,12 @@ function Stores() {
       empty="No Ceph stores. Volumes use the built-in mirror and local stores."
       actions={[add]}
       menu={(s) => [
-        action(
-          rpc.store.removeStore,
+        deleteAction(
+          "store",
           removal(
             s,
             "store",
-            s.record.deployment
+            s.status.deployment
               ? "The Ceph cluster is destroyed."
               : "The connection and its key are deleted. The Ceph cluster is unchanged.",
           ),
@@ -162,14 +163,11 @@ function Stores() {
       ]}
       columns={[
         col.name(),
-        col.state((s) => enumName(StoreHealth, s.record.status?.health)),
-        col.meter("Used", ({ record: { status } }) => [
-          status?.usedBytes,
-          status && status.usedBytes + status.availableBytes,
-        ]),
-        col.text("Volumes", (s) => s.view.volumes, 90),
-        col.text("Shares", (s) => s.view.shares, 90),
-        col.text("Detail", (s) => s.record.status?.detail),
+        col.state((s) => enumName(StoreHealth, s.status.health)),
+        col.meter("Used", (s) => [s.status.usedBytes, s.status.usedBytes + s.status.availableBytes]),
+        col.text("Volumes", (s) => s.status.volumes, 90),
+        col.text("Shares", (s) => s.status.shares, 90),
+        col.text("Detail", (s) => s.status.detail),
       ]}
     />
   );

@@ -1,10 +1,10 @@
+import { Code, ConnectError } from "@connectrpc/connect";
 import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { PullPolicy } from "@/gen/argon/v1/image_pb";
-import type { Registry } from "@/gen/argon/v1/secret_pb";
-import { action, type Field, on, type Submission, type Values } from "@/lib/action";
+import { PullPolicy, type Registry } from "@/gen/argon/v1/image_pb";
+import { type Action, type Field, on, type Submission, type Values } from "@/lib/action";
 import { bytes } from "@/lib/format";
-import { useQuery } from "@/lib/hooks";
+import { createAction, deleteAction, updateAction, useResources } from "@/lib/resource";
 import { currentProject } from "@/lib/router";
 import { col } from "@/ui/columns";
 import { List } from "@/ui/table";
@@ -34,8 +34,13 @@ export async function resolveImage({ image, pull, project }: Values, { onProgres
   return name;
 }
 
-const logIn = (project: string) =>
-  action(rpc.image.setRegistry, {
+const parseLogin = (v: Values) => ({
+  name: v.name.toLowerCase().replace(/^docker\.io$/, "index.docker.io"), // The API requires the canonical name.
+  spec: { username: v.username, password: v.password, caPem: v.ca, plainHttp: !!v.plain },
+});
+
+function logIn(project: string): Action {
+  const update = updateAction("registry", {
     label: "Add registry",
     project,
     description: `All pulls in project ${project} use this login. It replaces the registry's earlier settings.`,
@@ -47,31 +52,40 @@ const logIn = (project: string) =>
       plain: { label: "Allow unencrypted HTTP", type: "checkbox", flag: "plain-http", when: (v) => !v.ca },
     },
     command: (v) => ["registry", "login", v.name || "HOST", ...(v.ca ? ["--ca-file", "ca.pem"] : [])],
-    request: (v) => ({ name: v.name, username: v.username, password: v.password, caPem: v.ca, plainHttp: !!v.plain }),
+    request: (v) => ({ ...parseLogin(v), paths: ["username", "password", "ca_pem", "plain_http"] }),
   });
+  const create = createAction("registry", { ...update, request: parseLogin });
+  const run: Action["run"] = (...input) =>
+    update
+      .run(...input)
+      .catch((error) =>
+        ConnectError.from(error).code === Code.NotFound ? create.run(...input) : Promise.reject(error),
+      );
+  return { ...update, run };
+}
 
 const logOut = (name: string, project: string) =>
-  action(rpc.image.removeRegistry, {
+  deleteAction("registry", {
     ...on({ name, project }, "Remove", "registry logout"),
     danger: "Later pulls from this registry are anonymous.",
   });
 
 export function Registries() {
   const project = currentProject.value || "default";
-  const { data, error } = useQuery(rpc.image.listRegistries, {}, { project });
+  const { rows, error } = useResources("registry", { project });
   return (
     <List<Registry>
       label="registries"
-      rows={data?.registries}
+      rows={rows}
       error={error}
       empty={`Project ${project} has no registry logins.`}
       actions={[logIn(project)]}
-      menu={(r) => [logOut(r.host, project)]}
+      menu={(r) => [logOut(r.meta!.name, project)]}
       columns={[
-        col.text("Registry", (r) => r.host),
+        col.text("Registry", (r) => r.meta?.name),
         col.text("Project", () => project),
-        col.text("User name", (r) => r.username),
-        col.text("TLS", (r) => (r.plainHttp ? "optional" : r.caPem ? "private CA" : "system CAs")),
+        col.text("User name", (r) => r.spec?.username),
+        col.text("TLS", (r) => (r.spec?.plainHttp ? "optional" : r.spec?.caPem ? "private CA" : "system CAs")),
       ]}
     />
   );

@@ -8,9 +8,9 @@ import {
   type Snapshot,
   SnapshotConsistency,
   SnapshotState,
+  VolumeHealth,
   VolumeStore,
 } from "@/gen/argon/v1/volume_pb";
-import { VolumeHealth } from "@/gen/argon/v1/volume_service_pb";
 import {
   action,
   type Actions,
@@ -25,6 +25,7 @@ import {
 } from "@/lib/action";
 import { bytes, enumName, exactSize, sum } from "@/lib/format";
 import { parseSize } from "@/lib/parse";
+import { createAction, deleteAction, updateAction } from "@/lib/resource";
 import { leave, pathOf } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
 import { ObjectEvents } from "@/pages/events";
@@ -34,13 +35,11 @@ import { Badge, Facts, Notices, orDash, ProgressBar, serverLink, Time, toneOf } 
 import { Card, NotFound, Page, Tabs } from "@/ui/layout";
 import { List, Table, type TableProps } from "@/ui/table";
 
-export const volumeState = (v: Live<"volume">) => enumName(VolumeHealth, v.view.health);
+export const volumeState = (v: Live<"volume">) => enumName(VolumeHealth, v.status.health);
 
 export function freeVolumes(project: string): string[] {
-  const used = new Set(live.machine.in(project).flatMap((m) => m.record.spec?.volumeIds));
-  return names(
-    live.volume.in(project).filter((v) => !used.has(v.id) && !v.record.checkpointId && !v.record.attachment?.machineId),
-  );
+  const used = new Set(live.machine.in(project).flatMap((m) => m.status.volumeNames));
+  return names(live.volume.in(project).filter((v) => !used.has(v.name) && !v.status.attachment?.machineId));
 }
 
 const Resync = ({ of }: { of: ResyncProgress[] }) =>
@@ -48,11 +47,11 @@ const Resync = ({ of }: { of: ResyncProgress[] }) =>
     <ProgressBar label="Resyncing" done={sum(of, (r) => r.doneBytes)} total={sum(of, (r) => r.totalBytes)} />
   );
 
-export function VolumeActivity({ volume: { view } }: { volume: Live<"volume"> }) {
-  return view.status?.resyncs.length ? (
-    <Resync of={view.status.resyncs} />
+export function VolumeActivity({ volume: { status } }: { volume: Live<"volume"> }) {
+  return status.primary?.resyncs.length ? (
+    <Resync of={status.primary.resyncs} />
   ) : (
-    <>{orDash(view.activity[0] || view.advice)}</>
+    <>{orDash(status.activity[0] || status.advice)}</>
   );
 }
 
@@ -63,27 +62,31 @@ export const volumeColumns = (): TableProps<Live<"volume">>["columns"] => [
   col.name((v) => pathOf("volumes", v)),
   col.state(volumeState, "Health"),
   col.project(),
-  col.size("Size", (v) => v.record.sizeBytes),
+  col.size("Size", (v) => v.status.sizeBytes),
   {
     title: "Replicas",
-    value: (v) => v.record.replicas.map(replicaName).join(", "),
+    value: (v) => v.status.replicas.map(replicaName).join(", "),
     cell: (v) =>
-      v.record.storeName ||
-      v.record.replicas.map((r) => <Badge state={replicaName(r)} tone={toneOf(enumName(ReplicaState, r.state))} />),
+      (v.status.engine === VolumeStore.CEPH && v.status.store) ||
+      v.status.replicas.map((r) => <Badge state={replicaName(r)} tone={toneOf(enumName(ReplicaState, r.state))} />),
   },
-  { title: "Activity", value: (v) => v.view.activity[0] || v.view.advice, cell: (v) => <VolumeActivity volume={v} /> },
+  {
+    title: "Activity",
+    value: (v) => v.status.activity[0] || v.status.advice,
+    cell: (v) => <VolumeActivity volume={v} />,
+  },
 ];
 
 export const resizeVolume = (volume: Live<"volume">) =>
-  action(rpc.volume.resizeVolume, {
+  updateAction("volume", {
     ...on(volume, "Resize", "volume resize"),
-    fields: { size: { label: "Size", required: true, value: exactSize(volume.record.sizeBytes) } },
+    fields: { size: { label: "Size", required: true, value: exactSize(volume.status.sizeBytes) } },
     command: (v) => ["volume", "resize", volume.name, v.size],
-    request: (v) => ({ name: volume.name, sizeBytes: parseSize(v.size) }),
+    request: (v) => ({ name: volume.name, spec: { sizeBytes: parseSize(v.size) }, paths: ["size_bytes"] }),
   });
 
 function volumeActions(volume: Live<"volume">): Actions {
-  const { name, record } = volume;
+  const { name, status } = volume;
   return [
     action(rpc.snapshot.createSnapshot, {
       label: "Take snapshot",
@@ -95,14 +98,19 @@ function volumeActions(volume: Live<"volume">): Actions {
     }),
     backUp("volume", volume),
     resizeVolume(volume),
-    action(rpc.volume.setVolume, {
+    updateAction("volume", {
       ...on(volume, "Edit", "volume set"),
       edit: true,
       fields: {
         replicas: { ...replicasField, placeholder: "Unchanged" },
         protect: { ...protectionField, value: volume.meta.deletionProtection },
       },
-      request: (v) => ({ name, replicas: Number(v.replicas), deletionProtection: !!v.protect }),
+      request: (v) => ({
+        name,
+        spec: { replicas: Number(v.replicas) },
+        paths: v.replicas ? ["replicas"] : [],
+        deletionProtection: !!v.protect,
+      }),
     }),
     action(rpc.volume.cloneVolume, {
       ...on(volume, "Clone", "volume clone"),
@@ -110,30 +118,30 @@ function volumeActions(volume: Live<"volume">): Actions {
       command: (v) => ["volume", "clone", name, v.name || "NEWNAME"],
       request: (v) => ({ name, clone: v.name, linked: !!v.linked }),
     }),
-    action(rpc.volume.setVolume, {
+    updateAction("volume", {
       ...on(volume, "Rename", "volume rename"),
       fields: { name: nameField },
       command: (v) => ["volume", "rename", name, v.name || "NEWNAME"],
       request: (v) => ({ name, newName: v.name }),
       done: () => leave(pathOf("volumes", volume), "/storage"),
     }),
-    !!record.restore?.damaged &&
-      action(rpc.volume.setVolume, {
+    !!status.restore?.damaged &&
+      updateAction("volume", {
         ...on(volume, "Finish restore with damage", "volume set"),
         danger: "The damaged chunks of the backup are replaced with zeros.",
         command: () => ["volume", "set", name, "--allow-damage"],
-        request: () => ({ name, allowDamage: true }),
+        request: () => ({ name, spec: { allowDamage: true } }),
       }),
     action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
-    action(rpc.volume.removeVolume, {
-      ...removal(volume, "volume", `All data on this ${bytes(record.sizeBytes)} volume is lost.`),
+    deleteAction("volume", {
+      ...removal(volume, "volume", `All data on this ${bytes(status.sizeBytes)} volume is lost.`),
       done: () => leave(pathOf("volumes", volume), "/storage"),
     }),
   ];
 }
 
 export function Volumes() {
-  const add = action(rpc.volume.createVolume, {
+  const add = createAction("volume", {
     ...creation("volume"),
     fields: {
       name: nameField,
@@ -144,20 +152,11 @@ export function Volumes() {
     },
     request: (v) => ({
       name: v.name,
-      sizeBytes: parseSize(v.size),
-      image: v.image,
-      replicas: Number(v.replicas),
-      storage: { store: v.store },
+      spec: { sizeBytes: parseSize(v.size), image: v.image, replicas: Number(v.replicas), storage: { store: v.store } },
     }),
   });
   return (
-    <List
-      label="volumes"
-      rows={live.volume.visible.filter((v) => !v.record.checkpointId)}
-      columns={volumeColumns()}
-      menu={volumeActions}
-      actions={[add]}
-    />
+    <List label="volumes" rows={live.volume.visible} columns={volumeColumns()} menu={volumeActions} actions={[add]} />
   );
 }
 
@@ -175,13 +174,13 @@ function snapshotActions(s: SnapshotRow, rows: SnapshotRow[], machine?: string):
   const words = machine ? `--machine ${machine}` : s.volume;
   const subject = machine ? `all disks of ${machine}` : s.volume;
   return [
-    action(rpc.volume.createVolume, {
+    createAction("volume", {
       label: "Clone",
       project: s.project,
       pin: ofVolume,
       fields: { name: nameField },
       command: (v) => ["volume", "create", v.name || "NAME", "--snapshot", `${s.volume}/${s.name}`],
-      request: (v) => ({ name: v.name, snapshotVolume: s.volume, snapshot: s.name }),
+      request: (v) => ({ name: v.name, spec: { snapshotVolume: s.volume, snapshot: s.name } }),
     }),
     action(rpc.snapshot.rollBack, {
       ...on(s, "Roll back", `snapshot rollback ${words}`),
@@ -216,7 +215,7 @@ export function Snapshots({
   actions?: Actions;
 }) {
   const rows = volumes.flatMap((v) =>
-    v.record.snapshots.map((s) => ({ ...s, volume: v.name, volumeId: v.id, project: v.project })),
+    v.status.snapshots.map((s) => ({ ...s, volume: v.name, volumeId: v.id, project: v.project })),
   );
   return (
     <List<SnapshotRow>
@@ -241,11 +240,11 @@ export function Snapshots({
 export function VolumePage({ project, name }: { project: string; name: string }) {
   const volume = live.volume.find(name, project);
   if (!volume) return <NotFound what={`Volume ${name}`} />;
-  const { record, view } = volume;
+  const { status } = volume;
   const replicas = (
     <Table<Replica>
       label="replicas"
-      rows={record.replicas}
+      rows={status.replicas}
       columns={[
         col.server((r) => serverName(r.serverId)),
         col.state((r) => enumName(ReplicaState, r.state)),
@@ -255,24 +254,24 @@ export function VolumePage({ project, name }: { project: string; name: string })
         {
           title: "Resync",
           value: (r) => r.copiedTo,
-          cell: (r) => <Resync of={view.status?.resyncs.filter((p) => p.replicaId === r.id) ?? []} />,
+          cell: (r) => <Resync of={status.primary?.resyncs.filter((p) => p.replicaId === r.id) ?? []} />,
         },
       ]}
     />
   );
   return (
     <Page title={name} parent={["Storage", "/storage"]} state={volumeState(volume)} actions={volumeActions(volume)}>
-      <Notices items={[view.advice]} />
-      <Notices tone="idle" items={view.activity} />
+      <Notices items={[status.advice]} />
+      <Notices tone="idle" items={status.activity} />
       <Card title="Details">
         <Facts
           of={{
-            Size: bytes(record.sizeBytes),
+            Size: bytes(status.sizeBytes),
             Project: project,
-            Store: record.storeName || enumName(VolumeStore, record.store || VolumeStore.MIRROR),
-            Primary: serverLink(serverName(record.attachment?.serverId)),
-            Base: view.base,
-            "Last scrub": <Time at={record.scrub?.finishedAt} />,
+            Store: status.store,
+            Primary: serverLink(serverName(status.attachment?.serverId)),
+            Base: status.base,
+            "Last scrub": <Time at={status.scrub?.finishedAt} />,
           }}
         />
       </Card>
