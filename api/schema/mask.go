@@ -1,6 +1,7 @@
 package schema
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -95,7 +96,8 @@ func At(m proto.Message, path string) (f protoreflect.FieldDescriptor, v protore
 		if f != nil && isLeafField(f) {
 			return nil, protoreflect.Value{}
 		}
-		if f = v.Message().Descriptor().Fields().ByTextName(name); f == nil {
+		fields := v.Message().Descriptor().Fields()
+		if f = cmp.Or(fields.ByTextName(name), fields.ByJSONName(name)); f == nil {
 			return nil, protoreflect.Value{}
 		}
 		v = v.Message().Get(f)
@@ -110,23 +112,41 @@ func EqualAt(a, b proto.Message, path string) bool {
 	return f != nil && inA.Equal(inB)
 }
 
-// Words returns the text of the scalar at a path of m, or that of each element of a list of scalars.
-func Words(m proto.Message, path string) (words []string, _ error) {
+// Matches reports whether the field at a path of m has one of the values. The field must be a scalar, or a list of
+// scalars in which any element may match. An enum's value is given by its name or by EnumWord. The error depends only on
+// the type of m.
+func Matches(m proto.Message, path string, values ...string) (bool, error) {
 	f, v := At(m, path)
 	if f == nil || f.Message() != nil {
-		return nil, fmt.Errorf("%s has no field %.80q with a simple value", m.ProtoReflect().Descriptor().Name(), path)
+		return false, fmt.Errorf("%s has no field %.80q with a simple value", m.ProtoReflect().Descriptor().Name(), path)
 	}
-	word := func(v protoreflect.Value) string {
-		if f.Enum() != nil && f.Enum().Values().ByNumber(v.Enum()) != nil {
-			return EnumWord(f.Enum().Values().ByNumber(v.Enum()))
+	if f.Enum() != nil {
+		var err error
+		if values, err = enumNumbers(f.Enum().Values(), values); err != nil {
+			return false, fmt.Errorf("%s: %w", path, err)
 		}
-		return v.String()
 	}
 	if !f.IsList() {
-		return []string{word(v)}, nil
+		return slices.Contains(values, v.String()), nil
 	}
 	for i := range v.List().Len() {
-		words = append(words, word(v.List().Get(i)))
+		if slices.Contains(values, v.List().Get(i).String()) {
+			return true, nil
+		}
 	}
-	return words, nil
+	return false, nil
+}
+
+func enumNumbers(all protoreflect.EnumValueDescriptors, names []string) (numbers []string, _ error) {
+	for n, name := range names {
+		for i := range all.Len() {
+			if v := all.Get(i); name == string(v.Name()) || name == EnumWord(v) {
+				numbers = append(numbers, fmt.Sprint(v.Number()))
+			}
+		}
+		if len(numbers) == n {
+			return nil, fmt.Errorf("invalid value %.80q", name)
+		}
+	}
+	return numbers, nil
 }

@@ -154,6 +154,8 @@ type kind interface {
 	// empty returns a new record, and index returns the secondary index of the records in a state.
 	empty() Record
 	index(st *State) *tree
+	// all yields the records of all projects.
+	all(st *State) iter.Seq[Record]
 	// describes reports whether r is of this kind. The other methods that take a record require it
 	// to be of this kind.
 	describes(r Record) bool
@@ -237,6 +239,10 @@ func (t descriptor[T]) name() string { return t.kind }
 func (t descriptor[T]) empty() Record { return t.newRecord() }
 
 func (t descriptor[T]) index(st *State) *tree { return &t.records(st).links }
+
+func (t descriptor[T]) all(st *State) iter.Seq[Record] {
+	return func(yield func(Record) bool) { t.records(st).Values()(func(r T) bool { return yield(r) }) }
+}
 
 func (t descriptor[T]) properties() properties {
 	return properties{

@@ -18,6 +18,8 @@ type etcd struct {
 	confined func() Remote
 	// settings holds the cluster's settings, as a view of the store last saw them. It is nil outside a Store.
 	settings *atomic.Pointer[argonv1.Settings]
+	// schema holds the value that a Store expects at schemaKey. See schemaGuard.
+	schema *atomic.Value
 }
 
 // NewWatcher returns a watcher with a gRPC stream of its own. The caller must close it.

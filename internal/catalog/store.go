@@ -40,9 +40,6 @@ const (
 	contentOfPrefix = prefix + "content-of/"
 )
 
-// SchemaVersion is the catalog schema version that this binary reads and writes.
-const SchemaVersion = 3
-
 // These errors are returned by Open and Create, and by writes if the catalog has been replaced
 // since it was opened.
 var (
@@ -83,7 +80,7 @@ type Store struct {
 // Create initializes the catalog of a new cluster and sets c.SchemaVersion. It returns ErrExists if
 // a catalog already exists.
 func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Store, error) {
-	c.SchemaVersion = SchemaVersion
+	c.SchemaVersion = uint32(SchemaVersion)
 	value, err := proto.Marshal(c)
 	if err != nil {
 		return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
@@ -149,24 +146,9 @@ func errNoCluster() error {
 	return fmt.Errorf("catalog: %w: etcd is empty or holds other data; check --dir", ErrNoCluster)
 }
 
-// checkSchema rejects a schema version that this binary does not support.
-func checkSchema(version string) error {
-	v, err := strconv.Atoi(version)
-	switch {
-	case err != nil:
-		return fmt.Errorf("catalog: %w: %q is not a number; restore a backup", ErrSchema, version)
-	case v > SchemaVersion:
-		return fmt.Errorf("catalog: %w: found %d, but this binary supports up to %d; install the newer argon on this server",
-			ErrSchema, v, SchemaVersion)
-	case v < SchemaVersion:
-		return fmt.Errorf("catalog: %w: found %d, but this binary requires %d; install the older argon on this server",
-			ErrSchema, v, SchemaVersion)
-	}
-	return nil
-}
-
 func newStore(e etcd) *Store {
-	e.settings = new(atomic.Pointer[argonv1.Settings])
+	e.settings, e.schema = new(atomic.Pointer[argonv1.Settings]), new(atomic.Value)
+	e.schema.Store(strconv.Itoa(SchemaVersion))
 	return &Store{
 		etcd:        e,
 		Servers:     &table[*argonv1.Server]{e, servers},

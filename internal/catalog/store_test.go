@@ -27,14 +27,14 @@ func TestSchema(t *testing.T) {
 	if _, err := catalog.Create(ctx, cli, &argonv1.Cluster{}); !errors.Is(err, catalog.ErrExists) {
 		t.Errorf("second Create: %v, want ErrExists", err)
 	}
-	if c, err := s.Cluster(ctx); err != nil || c.GetId() != "c" || c.GetSchemaVersion() != catalog.SchemaVersion {
+	if c, err := s.Cluster(ctx); err != nil || c.GetId() != "c" || c.GetSchemaVersion() != uint32(catalog.SchemaVersion) {
 		t.Errorf("Cluster = %v, %v", c, err)
 	}
 	m := mustCreateMachine(t, s, "m")
 	for _, tc := range []struct {
 		version, says string
 	}{
-		{"4", "catalog: unsupported schema version: found 4, but this binary supports up to 3; install the newer argon on this server"},
+		{"5", "catalog: unsupported schema version: found 5, but this binary supports up to 4; install the newer argon on this server"},
 		{"0", "catalog: unsupported schema version: found 0, but this binary requires 3; install the older argon on this server"},
 		{"x", `catalog: unsupported schema version: "x" is not a number; restore a backup`},
 	} {

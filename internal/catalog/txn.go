@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -327,16 +326,6 @@ func changed(found *mvccpb.KeyValue) error {
 
 func renamed(*mvccpb.KeyValue) error { return errors.New("name cannot be changed") }
 
-// schemaGuard prevents an outdated binary from writing data that a newer one does not expect.
-func schemaGuard() guard {
-	return guard{key: schemaKey, value: strconv.Itoa(SchemaVersion), refused: func(found *mvccpb.KeyValue) error {
-		if found == nil {
-			return errNoCluster()
-		}
-		return checkSchema(string(found.Value))
-	}}
-}
-
 // change returns the etcd operations and preconditions that create, update or delete a record, as
 // selected by v.
 func (t descriptor[T]) change(r T, v verb) (change, error) {
@@ -392,7 +381,7 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		return commitRemote(ctx, remote, changes)
 	}
 	apart := contentChangesOf(changes)
-	common := []guard{schemaGuard()}
+	common := []guard{e.schemaGuard()}
 	if grows(changes, apart) {
 		common = append(common, notFullGuard())
 	}
@@ -426,7 +415,10 @@ func commit(ctx context.Context, e etcd, changes []change) (int64, error) {
 		return 0, fmt.Errorf("catalog: write %s: %w", changes[0].what, err)
 	}
 	if !res.Succeeded {
-		return 0, failedGuardError(all, readResults(res))
+		if err = failedGuardError(all, readResults(res)); errors.Is(err, errOtherSchema) {
+			return commit(ctx, e, changes)
+		}
+		return 0, err
 	}
 	for _, id := range apart.released {
 		// Ignore the error. Cloud-init content that cannot be deleted now is garbage-collected

@@ -119,7 +119,7 @@ several), or to a remote cluster after "argon login".`,
 		checkpoint.NewCommand(sess), backup.NewCommand(sess),
 		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
-		apply.NewEditCommand(sess), apply.NewExplainCommand(sess),
+		apply.NewEditCommand(sess), apply.NewExplainCommand(sess), apply.NewWaitCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess),
 		task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess),

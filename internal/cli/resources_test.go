@@ -9,6 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -289,4 +290,30 @@ func TestApplySeparatesErrors(t *testing.T) {
 	a := newApplyTester(t)
 	a.expect("{kind: app}\n---\n{kind: volume}", "apply -f -", 1, "name is required; standard input, line 3: ")
 	a.expect("{kind: volume, name: a, image: x}\n---\n{kind: volume, name: b, image: z}", "apply -f -", 1, "or the files; standard input, line 3: ")
+}
+
+func TestWait(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.argon("", "machine", "create", "m", "--image", "debian")
+	a.expect("", "wait machine m --timeout 2s", 1, "timed out waiting for machine m: pending")
+	a.expect("", "wait machine m --for status.state=pending", 0, "pending")
+	a.expect("", "wait machine m --for status.state=up", 2, "invalid value")
+	a.expect("", "wait machine m --for up", 2, "invalid goal")
+	a.expect("", "wait machine none", 1, "does not exist")
+	a.expect("", "wait machine none --for removed", 0, "removed")
+	a.expect("", "wait project default", 0, "ready")
+	report := func(state argonv1.MachineState, reason string) {
+		id := catalog.Named(&a.state().Machines, "m").GetMeta().GetId()
+		_, err := a.parts.Store.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
+			server := catalog.Named(&a.state().Servers, "s1").GetMeta().GetId()
+			m.Assignment.ServerId, m.Status = server, &catalogv1.MachineStatus{State: state, Reason: reason, ServerId: server}
+			return nil
+		})
+		a.must(err)
+	}
+	report(argonv1.MachineState_MACHINE_STATE_FAILED, "no firmware")
+	a.expect("", "wait machine m", 1, "machine m: no firmware")
+	report(argonv1.MachineState_MACHINE_STATE_RUNNING, "")
+	a.expect("", "wait machine m", 0, "ready")
 }

@@ -210,7 +210,8 @@ func (s *server) leaderLoops(m *components, guard *quarantine.Guard) map[string]
 		"cluster shutdown": controller.ShutdownLeader{
 			ServerID: m.serverID, Store: m.store, View: m.view, Now: time.Now, Log: s.Log,
 		}.Run,
-		"relay": func(ctx context.Context) error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) },
+		"schema": func(ctx context.Context) error { return controller.MigrateCatalog(ctx, m.store, m.view, s.Log) },
+		"relay":  func(ctx context.Context) error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) },
 
 		"membership":   withView(s.member.Membership.Lead),
 		"CA rotation":  withView(s.member.Issuer.RunCARotation),

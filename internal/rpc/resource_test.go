@@ -228,7 +228,7 @@ func TestStandardMethods(t *testing.T) {
 	w := newTenants(t)
 	w.addTargetRecord()
 	w.addNetworks()
-	w.changeServer("A", func(s *argonv1.Server) { s.Capabilities = append(s.Capabilities, record.CapContainers) })
+	w.changeServer("A", func(s *argonv1.Server) { s.Capabilities = append(s.Capabilities, record.CapNFSServer) })
 	w.env.Instances = keylessInstances{}
 	w.must(second(w.importImage(&argonv1.ImportImageRequest_Header{Name: "disk"}, disk(resource.MiB))))
 	for _, kind := range schema.Kinds() {

@@ -111,7 +111,9 @@ func TestSetMachineFields(t *testing.T) {
 	_, err = call(t, w.machines.StartMachine, &argonv1.StartMachineRequest{Name: "web"})
 	w.must(err)
 	refused(&client.Change{Spec: &argonv1.MachineSpec{Firmware: argonv1.Firmware_FIRMWARE_UEFI}}, connect.CodeFailedPrecondition, "[STOP machine web]")
-	refused(&client.Change{Devices: &client.Devices{Boot: "data"}}, connect.CodeFailedPrecondition, "[STOP machine web]")
+	more := &argonv1.MachineSpec{NewDisks: []*argonv1.NewDisk{{Name: "more", SizeBytes: resource.MiB}}}
+	w.must(second(set(&client.Change{Spec: more})))
+	refused(&client.Change{Devices: &client.Devices{Boot: "more"}}, connect.CodeFailedPrecondition, "[STOP machine web]")
 	_, err = set(&client.Change{Devices: &client.Devices{Publish: onePort(1080, 80)}})
 	w.must(err)
 }

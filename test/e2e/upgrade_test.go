@@ -7,6 +7,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	"connectrpc.com/connect"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -41,12 +44,28 @@ func TestMixedVersionCluster(t *testing.T) {
 	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
 	awaitSingleGuest(c)
+
+	finish := func() error {
+		_, err := c.API(other).Cluster.FinishUpgrade(t.Context(), &argonv1.FinishUpgradeRequest{})
+		return err
+	}
+	if err := finish(); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		t.Fatalf("finishing the upgrade of a mixed cluster returned %v", err)
+	}
+	install(t, now, path)
+	for _, s := range c.Servers() {
+		replaceDaemon(c, s, (*devcluster.Server).Reload)
+	}
+	c.Eventually("the upgrade is finished", func() bool { return finish() == nil })
+	c.Argon(home, "machine", "migrate", machine)
+	awaitCount(c, w, 5)
+	c.Healthy(other, machine)
 }
 
 // The commits from which upgrades must work.
 const (
 	// rollingUpgradeFrom can share a cluster with this version.
-	rollingUpgradeFrom = "f72ba104"
+	rollingUpgradeFrom = "0a0f76ce"
 	// carryOverFrom wrote the oldest catalogs and backups that this version reads.
 	carryOverFrom = "7ab58a18"
 )
@@ -58,7 +77,9 @@ func TestOldDataCarriesOver(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "argon")
 	install(t, binaryAt(t, carryOverFrom), path)
 	c := newBackupCluster(t, devcluster.Options{Servers: 3, Netns: true, Binary: path})
-	startCounter(t, c.Cluster, "2")
+	c.do("image import tiny", harness.TinyImage(t)) // The harness needs the current API.
+	c.do("machine create --image tiny --memory 128MiB --publish 8080:80", machine)
+	c.do("volume create data --size 8MiB --label role=db")
 	c.do("project create shop --cpus 3")
 	c.do("secret set token --file", c.target.KeyFile)
 	c.do("device-pool create gpu --pci 10de:2204 --grant shop")
@@ -86,7 +107,9 @@ func TestOldDataCarriesOver(t *testing.T) {
 		}
 		c.contains(c.do("backup policy set nightly --keep-weekly 4"), "daily=7,weekly=4")
 		c.contains(c.do("secret set token -o yaml --file", c.target.KeyFile), "version: 1")
-		c.Running(c.s, machine)
+		c.do("wait machine", machine)
+		c.contains(c.do("get machine -o yaml", machine), "clusterPort: 8080")
+		c.contains(c.do("volume set data --replicas 3 -o yaml"), "role: db")
 		w := c.Watch(port, c.s)
 		awaitCount(c.Cluster, w, 5)
 		w.Stop()
@@ -97,6 +120,8 @@ func TestOldDataCarriesOver(t *testing.T) {
 	for _, s := range c.Servers() {
 		replaceDaemon(c.Cluster, s, (*devcluster.Server).Reload)
 	}
+	check(c)
+	c.do("upgrade finish")
 	check(c)
 	for _, s := range c.Servers() {
 		must(t, s.Kill(t.Context()))
@@ -122,7 +147,7 @@ func binaryAt(t *testing.T, commit string) string {
 	if out, err := exec.Command("tar", "-xf", archive, "-C", tree).CombinedOutput(); err != nil {
 		t.Fatalf("unpack commit %s: %v: %s", commit, err, out)
 	}
-	build := harness.Build(binary)
+	build := harness.Build(binary, "-ldflags=-w -X main.version="+commit)
 	build.Dir = tree
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build commit %s: %v: %s", commit, err, out)

@@ -19,6 +19,7 @@ var exemptions = map[string]string{
 		IssueClientCertificate RevokeClient SetConsoleCertificate`,
 	"is unsafe unless an operator has powered the server off": "ConfirmServerOff",
 	"stops every daemon, or needs a cluster that is stopping": "ShutDownCluster CancelClusterShutdown",
+	"needs the catalog of an older version":                   "FinishUpgrade",
 	"needs a block device or Ceph":                            "AddDisk",
 	"contacts a service outside the cluster":                  "SetIdentityProvider TestNotifier CreateMachineFromUrl",
 	"hashes a password, which is slow on purpose":             "Login SetPassword SetTotp",

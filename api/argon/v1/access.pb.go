@@ -225,7 +225,8 @@ type ProjectStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Used  *Quota                 `protobuf:"bytes,1,opt,name=used,proto3" json:"used,omitempty"`
 	// The caller's role.
-	Role          AccessRole `protobuf:"varint,2,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
+	Role          AccessRole   `protobuf:"varint,2,opt,name=role,proto3,enum=argon.v1.AccessRole" json:"role,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +273,13 @@ func (x *ProjectStatus) GetRole() AccessRole {
 		return x.Role
 	}
 	return AccessRole_ACCESS_ROLE_UNSPECIFIED
+}
+
+func (x *ProjectStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 type ProjectSpec struct {
@@ -554,6 +562,7 @@ type UserStatus struct {
 	Groups []string `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The user's highest role in each project, including the roles of the groups.
 	Roles         []*RoleBinding `protobuf:"bytes,5,rep,name=roles,proto3" json:"roles,omitempty"`
+	Conditions    []*Condition   `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -619,6 +628,13 @@ func (x *UserStatus) GetGroups() []string {
 func (x *UserStatus) GetRoles() []*RoleBinding {
 	if x != nil {
 		return x.Roles
+	}
+	return nil
+}
+
+func (x *UserStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -828,7 +844,8 @@ func (x *Group) GetStatus() *GroupStatus {
 type GroupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The names of the users in the group, including the members of its OIDC groups.
-	Members       []string `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Members       []string     `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,2,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -866,6 +883,13 @@ func (*GroupStatus) Descriptor() ([]byte, []int) {
 func (x *GroupStatus) GetMembers() []string {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *GroupStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -1056,10 +1080,13 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.ProjectStatusR\x06status:\x19\x92\xb5\x18\x15\n" +
-	"\aproject\x12\x048\x04@\x01\x1a\x048\x02@\x04\"^\n" +
+	"\aproject\x12\x048\x04@\x01\x1a\x048\x02@\x04\"\x93\x01\n" +
 	"\rProjectStatus\x12#\n" +
 	"\x04used\x18\x01 \x01(\v2\x0f.argon.v1.QuotaR\x04used\x12(\n" +
-	"\x04role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\"\xe3\x01\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x123\n" +
+	"\n" +
+	"conditions\x18\x03 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xe3\x01\n" +
 	"\vProjectSpec\x125\n" +
 	"\vdescription\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdescription\x12%\n" +
 	"\x05quota\x18\x02 \x01(\v2\x0f.argon.v1.QuotaR\x05quota\x12D\n" +
@@ -1087,14 +1114,17 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.argon.v1.UserSpecR\x04spec\x12,\n" +
 	"\x06status\x18\x03 \x01(\v2\x14.argon.v1.UserStatusR\x06status:\x16\x92\xb5\x18\x12\n" +
-	"\x04user\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xc3\x01\n" +
+	"\x04user\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xf8\x01\n" +
 	"\n" +
 	"UserStatus\x12!\n" +
 	"\fhas_password\x18\x01 \x01(\bR\vhasPassword\x12!\n" +
 	"\ftotp_enabled\x18\x02 \x01(\bR\vtotpEnabled\x12*\n" +
 	"\x04oidc\x18\x03 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\x12\x16\n" +
 	"\x06groups\x18\x04 \x03(\tR\x06groups\x12+\n" +
-	"\x05roles\x18\x05 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\"\xd7\x01\n" +
+	"\x05roles\x18\x05 \x03(\v2\x15.argon.v1.RoleBindingR\x05roles\x123\n" +
+	"\n" +
+	"conditions\x18\x06 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xd7\x01\n" +
 	"\bUserSpec\x126\n" +
 	"\fdisplay_name\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdisplayName\x12%\n" +
 	"\x06groups\x18\x02 \x03(\tB\r\x9a\xb5\x18\t\n" +
@@ -1110,9 +1140,12 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.GroupSpecR\x04spec\x12-\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.GroupStatusR\x06status:\x17\x92\xb5\x18\x13\n" +
-	"\x05group\x12\x048\x02@\x04\x1a\x048\x02@\x04\"'\n" +
+	"\x05group\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\\\n" +
 	"\vGroupStatus\x12\x18\n" +
-	"\amembers\x18\x01 \x03(\tR\amembers\"\xa0\x01\n" +
+	"\amembers\x18\x01 \x03(\tR\amembers\x123\n" +
+	"\n" +
+	"conditions\x18\x02 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xa0\x01\n" +
 	"\tGroupSpec\x125\n" +
 	"\vdescription\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdescription\x12/\n" +
 	"\voidc_groups\x18\x02 \x03(\tB\x0e\xbaH\v\x92\x01\b\x18\x01\"\x04r\x02\x10\x01R\n" +
@@ -1180,7 +1213,8 @@ var file_argon_v1_access_proto_goTypes = []any{
 	(*Credential)(nil),            // 14: argon.v1.Credential
 	(*Meta)(nil),                  // 15: argon.v1.Meta
 	(AccessRole)(0),               // 16: argon.v1.AccessRole
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*Condition)(nil),             // 17: argon.v1.Condition
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_argon_v1_access_proto_depIdxs = []int32{
 	15, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
@@ -1188,28 +1222,31 @@ var file_argon_v1_access_proto_depIdxs = []int32{
 	3,  // 2: argon.v1.Project.status:type_name -> argon.v1.ProjectStatus
 	5,  // 3: argon.v1.ProjectStatus.used:type_name -> argon.v1.Quota
 	16, // 4: argon.v1.ProjectStatus.role:type_name -> argon.v1.AccessRole
-	5,  // 5: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
-	0,  // 6: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
-	16, // 7: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
-	15, // 8: argon.v1.User.meta:type_name -> argon.v1.Meta
-	9,  // 9: argon.v1.User.spec:type_name -> argon.v1.UserSpec
-	8,  // 10: argon.v1.User.status:type_name -> argon.v1.UserStatus
-	10, // 11: argon.v1.UserStatus.oidc:type_name -> argon.v1.OidcIdentity
-	6,  // 12: argon.v1.UserStatus.roles:type_name -> argon.v1.RoleBinding
-	6,  // 13: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
-	15, // 14: argon.v1.Group.meta:type_name -> argon.v1.Meta
-	13, // 15: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	12, // 16: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
-	6,  // 17: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
-	15, // 18: argon.v1.Credential.meta:type_name -> argon.v1.Meta
-	1,  // 19: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
-	17, // 20: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
-	17, // 21: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	17, // 5: argon.v1.ProjectStatus.conditions:type_name -> argon.v1.Condition
+	5,  // 6: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
+	0,  // 7: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
+	16, // 8: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
+	15, // 9: argon.v1.User.meta:type_name -> argon.v1.Meta
+	9,  // 10: argon.v1.User.spec:type_name -> argon.v1.UserSpec
+	8,  // 11: argon.v1.User.status:type_name -> argon.v1.UserStatus
+	10, // 12: argon.v1.UserStatus.oidc:type_name -> argon.v1.OidcIdentity
+	6,  // 13: argon.v1.UserStatus.roles:type_name -> argon.v1.RoleBinding
+	17, // 14: argon.v1.UserStatus.conditions:type_name -> argon.v1.Condition
+	6,  // 15: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
+	15, // 16: argon.v1.Group.meta:type_name -> argon.v1.Meta
+	13, // 17: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	12, // 18: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
+	17, // 19: argon.v1.GroupStatus.conditions:type_name -> argon.v1.Condition
+	6,  // 20: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
+	15, // 21: argon.v1.Credential.meta:type_name -> argon.v1.Meta
+	1,  // 22: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
+	18, // 23: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
+	18, // 24: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_access_proto_init() }

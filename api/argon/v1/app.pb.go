@@ -277,7 +277,7 @@ type AppStatus struct {
 	// The dependency that delays the app's start, such as "app db to become healthy". Empty if the app
 	// is not waiting. See AppSpec.depends_on.
 	WaitingFor string `protobuf:"bytes,10,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
-	// Set if the app was not created by a cluster admin. Its instances inherit Machine.restricted.
+	// Set if the app was not created by a cluster admin. Its instances inherit MachineStatus.restricted.
 	Restricted bool `protobuf:"varint,11,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// The latest update that was paused or rolled back. It is cleared when a paused update completes, and
 	// by a restart. A new revision clears it too, unless that revision directly replaces the failed one.
@@ -300,7 +300,8 @@ type AppStatus struct {
 	// The next scheduled run of a cron job.
 	NextRun *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
 	// The instances run the HEALTHCHECK command of their image.
-	UsesImageHealthCheck bool `protobuf:"varint,22,opt,name=uses_image_health_check,json=usesImageHealthCheck,proto3" json:"uses_image_health_check,omitempty"`
+	UsesImageHealthCheck bool         `protobuf:"varint,22,opt,name=uses_image_health_check,json=usesImageHealthCheck,proto3" json:"uses_image_health_check,omitempty"`
+	Conditions           []*Condition `protobuf:"bytes,23,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -487,6 +488,13 @@ func (x *AppStatus) GetUsesImageHealthCheck() bool {
 		return x.UsesImageHealthCheck
 	}
 	return false
+}
+
+func (x *AppStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 // FailedUpdate describes an update in which a new instance did not become healthy.
@@ -1195,7 +1203,7 @@ type AppRevision struct {
 	Since    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// Why the revision was abandoned, if its instances did not become healthy.
 	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
-	// See App.unverified.
+	// See AppStatus.unverified.
 	Unverified    bool `protobuf:"varint,5,opt,name=unverified,proto3" json:"unverified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1275,7 +1283,7 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x12+\n" +
 	"\x06status\x18\x03 \x01(\v2\x13.argon.v1.AppStatusR\x06status:\x15\x92\xb5\x18\x11\n" +
-	"\x03app\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xf2\x06\n" +
+	"\x03app\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xa7\a\n" +
 	"\tAppStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\rR\brevision\x12/\n" +
@@ -1305,7 +1313,10 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04done\x18\x13 \x01(\rR\x04done\x12\x16\n" +
 	"\x06failed\x18\x14 \x01(\rR\x06failed\x125\n" +
 	"\bnext_run\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\x125\n" +
-	"\x17uses_image_health_check\x18\x16 \x01(\bR\x14usesImageHealthCheck\"\xbd\x01\n" +
+	"\x17uses_image_health_check\x18\x16 \x01(\bR\x14usesImageHealthCheck\x123\n" +
+	"\n" +
+	"conditions\x18\x17 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xbd\x01\n" +
 	"\fFailedUpdate\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1f\n" +
@@ -1430,9 +1441,10 @@ var file_argon_v1_app_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 	(HostAccess)(0),               // 17: argon.v1.HostAccess
 	(*Machine)(nil),               // 18: argon.v1.Machine
-	(*MachineSpec)(nil),           // 19: argon.v1.MachineSpec
-	(*AppVolume)(nil),             // 20: argon.v1.AppVolume
-	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
+	(*Condition)(nil),             // 19: argon.v1.Condition
+	(*MachineSpec)(nil),           // 20: argon.v1.MachineSpec
+	(*AppVolume)(nil),             // 21: argon.v1.AppVolume
+	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
 }
 var file_argon_v1_app_proto_depIdxs = []int32{
 	14, // 0: argon.v1.App.meta:type_name -> argon.v1.Meta
@@ -1446,26 +1458,27 @@ var file_argon_v1_app_proto_depIdxs = []int32{
 	17, // 8: argon.v1.AppStatus.required_grants:type_name -> argon.v1.HostAccess
 	18, // 9: argon.v1.AppStatus.instances:type_name -> argon.v1.Machine
 	16, // 10: argon.v1.AppStatus.next_run:type_name -> google.protobuf.Timestamp
-	7,  // 11: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
-	19, // 12: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
-	20, // 13: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
-	13, // 14: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
-	11, // 15: argon.v1.AppSpec.job:type_name -> argon.v1.Job
-	21, // 16: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
-	2,  // 17: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
-	0,  // 18: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
-	10, // 19: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
-	9,  // 20: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
-	21, // 21: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
-	1,  // 22: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
-	21, // 23: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
-	8,  // 24: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
-	16, // 25: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	19, // 11: argon.v1.AppStatus.conditions:type_name -> argon.v1.Condition
+	7,  // 12: argon.v1.Subvolume.snapshots:type_name -> argon.v1.SubvolumeSnapshot
+	20, // 13: argon.v1.AppSpec.template:type_name -> argon.v1.MachineSpec
+	21, // 14: argon.v1.AppSpec.volumes:type_name -> argon.v1.AppVolume
+	13, // 15: argon.v1.AppSpec.server_labels:type_name -> argon.v1.AppSpec.ServerLabelsEntry
+	11, // 16: argon.v1.AppSpec.job:type_name -> argon.v1.Job
+	22, // 17: argon.v1.AppSpec.update_deadline:type_name -> google.protobuf.Duration
+	2,  // 18: argon.v1.AppSpec.on_update_failure:type_name -> argon.v1.OnUpdateFailure
+	0,  // 19: argon.v1.AppSpec.update_order:type_name -> argon.v1.UpdateOrder
+	10, // 20: argon.v1.AppSpec.depends_on:type_name -> argon.v1.AppDependency
+	9,  // 21: argon.v1.AppSpec.backup_hooks:type_name -> argon.v1.BackupHooks
+	22, // 22: argon.v1.BackupHooks.timeout:type_name -> google.protobuf.Duration
+	1,  // 23: argon.v1.AppDependency.condition:type_name -> argon.v1.DependencyCondition
+	22, // 24: argon.v1.Job.time_limit:type_name -> google.protobuf.Duration
+	8,  // 25: argon.v1.AppRevision.spec:type_name -> argon.v1.AppSpec
+	16, // 26: argon.v1.AppRevision.since:type_name -> google.protobuf.Timestamp
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_app_proto_init() }

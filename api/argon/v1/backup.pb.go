@@ -273,7 +273,8 @@ type BackupTargetStatus struct {
 	// The backups in which verification has found damage.
 	DamagedBackupIds []string `protobuf:"bytes,2,rep,name=damaged_backup_ids,json=damagedBackupIds,proto3" json:"damaged_backup_ids,omitempty"`
 	// The size of all chunks after the last prune.
-	StoredBytes   uint64 `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	StoredBytes   uint64       `protobuf:"varint,3,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,6 +328,13 @@ func (x *BackupTargetStatus) GetStoredBytes() uint64 {
 		return x.StoredBytes
 	}
 	return 0
+}
+
+func (x *BackupTargetStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 type BackupTargetSpec struct {
@@ -595,6 +603,7 @@ type BackupPolicyStatus struct {
 	Subjects []*BackupCoverage `protobuf:"bytes,1,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	// Unset while the policy is paused.
 	NextRun       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=next_run,json=nextRun,proto3" json:"next_run,omitempty"`
+	Conditions    []*Condition           `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -639,6 +648,13 @@ func (x *BackupPolicyStatus) GetSubjects() []*BackupCoverage {
 func (x *BackupPolicyStatus) GetNextRun() *timestamppb.Timestamp {
 	if x != nil {
 		return x.NextRun
+	}
+	return nil
+}
+
+func (x *BackupPolicyStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -1801,11 +1817,14 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x124\n" +
 	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupTargetStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
-	"\rbackup-target\x12\x048\x01@\x01\x1a\x048\x02@\x04\"\x8e\x01\n" +
+	"\rbackup-target\x12\x048\x01@\x01\x1a\x048\x02@\x04\"\xc3\x01\n" +
 	"\x12BackupTargetStatus\x12'\n" +
 	"\x0fkey_fingerprint\x18\x01 \x01(\tR\x0ekeyFingerprint\x12,\n" +
 	"\x12damaged_backup_ids\x18\x02 \x03(\tR\x10damagedBackupIds\x12!\n" +
-	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\"\xca\x05\n" +
+	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\x123\n" +
+	"\n" +
+	"conditions\x18\x04 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xca\x05\n" +
 	"\x10BackupTargetSpec\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x16\n" +
@@ -1833,10 +1852,13 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x124\n" +
 	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupPolicyStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
-	"\rbackup-policy\x12\x048\x02@\x01\x1a\x048\x02@\x04\"\x81\x01\n" +
+	"\rbackup-policy\x12\x048\x02@\x01\x1a\x048\x02@\x04\"\xb6\x01\n" +
 	"\x12BackupPolicyStatus\x124\n" +
 	"\bsubjects\x18\x01 \x03(\v2\x18.argon.v1.BackupCoverageR\bsubjects\x125\n" +
-	"\bnext_run\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\"\x9c\x01\n" +
+	"\bnext_run\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\anextRun\x123\n" +
+	"\n" +
+	"conditions\x18\x03 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\x9c\x01\n" +
 	"\x0eBackupCoverage\x121\n" +
 	"\asubject\x18\x01 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12=\n" +
 	"\flast_success\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\vlastSuccess\x12\x18\n" +
@@ -2019,55 +2041,58 @@ var file_argon_v1_backup_proto_goTypes = []any{
 	(*RestoreOptions)(nil),        // 16: argon.v1.RestoreOptions
 	nil,                           // 17: argon.v1.BackupPolicySpec.SelectorEntry
 	(*Meta)(nil),                  // 18: argon.v1.Meta
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(SnapshotConsistency)(0),      // 21: argon.v1.SnapshotConsistency
-	(*BackupBlob)(nil),            // 22: argon.v1.BackupBlob
-	(Medium)(0),                   // 23: argon.v1.Medium
-	(*Progress)(nil),              // 24: argon.v1.Progress
+	(*Condition)(nil),             // 19: argon.v1.Condition
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(SnapshotConsistency)(0),      // 22: argon.v1.SnapshotConsistency
+	(*BackupBlob)(nil),            // 23: argon.v1.BackupBlob
+	(Medium)(0),                   // 24: argon.v1.Medium
+	(*Progress)(nil),              // 25: argon.v1.Progress
 }
 var file_argon_v1_backup_proto_depIdxs = []int32{
 	18, // 0: argon.v1.BackupTarget.meta:type_name -> argon.v1.Meta
 	5,  // 1: argon.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
 	4,  // 2: argon.v1.BackupTarget.status:type_name -> argon.v1.BackupTargetStatus
-	19, // 3: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
-	18, // 4: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	9,  // 5: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	7,  // 6: argon.v1.BackupPolicy.status:type_name -> argon.v1.BackupPolicyStatus
-	8,  // 7: argon.v1.BackupPolicyStatus.subjects:type_name -> argon.v1.BackupCoverage
-	20, // 8: argon.v1.BackupPolicyStatus.next_run:type_name -> google.protobuf.Timestamp
-	11, // 9: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
-	20, // 10: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
-	17, // 11: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
-	10, // 12: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
-	11, // 13: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
-	20, // 14: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
-	21, // 15: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
-	13, // 16: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
-	22, // 17: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
-	20, // 18: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
-	0,  // 19: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
-	22, // 20: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
-	23, // 21: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
-	18, // 22: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
-	1,  // 23: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
-	11, // 24: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
-	16, // 25: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
-	15, // 26: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
-	19, // 27: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
-	2,  // 28: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
-	24, // 29: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
-	19, // 30: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
-	20, // 31: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
-	20, // 32: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
-	21, // 33: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
-	11, // 34: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
-	20, // 35: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	19, // 3: argon.v1.BackupTargetStatus.conditions:type_name -> argon.v1.Condition
+	20, // 4: argon.v1.BackupTargetSpec.object_lock:type_name -> google.protobuf.Duration
+	18, // 5: argon.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	9,  // 6: argon.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	7,  // 7: argon.v1.BackupPolicy.status:type_name -> argon.v1.BackupPolicyStatus
+	8,  // 8: argon.v1.BackupPolicyStatus.subjects:type_name -> argon.v1.BackupCoverage
+	21, // 9: argon.v1.BackupPolicyStatus.next_run:type_name -> google.protobuf.Timestamp
+	19, // 10: argon.v1.BackupPolicyStatus.conditions:type_name -> argon.v1.Condition
+	11, // 11: argon.v1.BackupCoverage.subject:type_name -> argon.v1.BackupSubject
+	21, // 12: argon.v1.BackupCoverage.last_success:type_name -> google.protobuf.Timestamp
+	17, // 13: argon.v1.BackupPolicySpec.selector:type_name -> argon.v1.BackupPolicySpec.SelectorEntry
+	10, // 14: argon.v1.BackupPolicySpec.keep:type_name -> argon.v1.BackupRetention
+	11, // 15: argon.v1.Backup.subject:type_name -> argon.v1.BackupSubject
+	21, // 16: argon.v1.Backup.time:type_name -> google.protobuf.Timestamp
+	22, // 17: argon.v1.Backup.consistency:type_name -> argon.v1.SnapshotConsistency
+	13, // 18: argon.v1.Backup.items:type_name -> argon.v1.BackupItem
+	23, // 19: argon.v1.Backup.definition:type_name -> argon.v1.BackupBlob
+	21, // 20: argon.v1.Backup.locked_until:type_name -> google.protobuf.Timestamp
+	0,  // 21: argon.v1.BackupItem.type:type_name -> argon.v1.BackupItemType
+	23, // 22: argon.v1.BackupItem.blob:type_name -> argon.v1.BackupBlob
+	24, // 23: argon.v1.BackupItem.medium:type_name -> argon.v1.Medium
+	18, // 24: argon.v1.BackupJob.meta:type_name -> argon.v1.Meta
+	1,  // 25: argon.v1.BackupJob.type:type_name -> argon.v1.BackupJobType
+	11, // 26: argon.v1.BackupJob.subject:type_name -> argon.v1.BackupSubject
+	16, // 27: argon.v1.BackupJob.options:type_name -> argon.v1.RestoreOptions
+	15, // 28: argon.v1.BackupJob.entries:type_name -> argon.v1.BackupJobEntry
+	20, // 29: argon.v1.BackupJob.start_timeout:type_name -> google.protobuf.Duration
+	2,  // 30: argon.v1.BackupJob.state:type_name -> argon.v1.BackupJobState
+	25, // 31: argon.v1.BackupJob.progress:type_name -> argon.v1.Progress
+	20, // 32: argon.v1.BackupJob.remaining:type_name -> google.protobuf.Duration
+	21, // 33: argon.v1.BackupJob.started:type_name -> google.protobuf.Timestamp
+	21, // 34: argon.v1.BackupJob.ended:type_name -> google.protobuf.Timestamp
+	22, // 35: argon.v1.BackupJob.consistency:type_name -> argon.v1.SnapshotConsistency
+	11, // 36: argon.v1.BackupJobEntry.subject:type_name -> argon.v1.BackupSubject
+	21, // 37: argon.v1.BackupJobEntry.time:type_name -> google.protobuf.Timestamp
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_backup_proto_init() }

@@ -244,7 +244,9 @@ type Cluster struct {
 	IdentityProvider *IdentityProvider `protobuf:"bytes,71,opt,name=identity_provider,json=identityProvider,proto3" json:"identity_provider,omitempty"`
 	Console          *ConsoleStatus    `protobuf:"bytes,72,opt,name=console,proto3" json:"console,omitempty"`
 	// The records and loops on which the leader has recently failed because of a bug. At most 100.
-	Faults        []*Fault `protobuf:"bytes,80,rep,name=faults,proto3" json:"faults,omitempty"`
+	Faults []*Fault `protobuf:"bytes,80,rep,name=faults,proto3" json:"faults,omitempty"`
+	// The schema version that some records may still have, while the leader migrates them. Otherwise 0.
+	MigratingFrom uint32 `protobuf:"varint,91,opt,name=migrating_from,json=migratingFrom,proto3" json:"migrating_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -445,6 +447,13 @@ func (x *Cluster) GetFaults() []*Fault {
 		return x.Faults
 	}
 	return nil
+}
+
+func (x *Cluster) GetMigratingFrom() uint32 {
+	if x != nil {
+		return x.MigratingFrom
+	}
+	return 0
 }
 
 // Fault records that the leader panicked or stalled. A record with a fault is quarantined: the leader
@@ -1496,7 +1505,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x90\t\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb7\t\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -1523,7 +1532,8 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\x12G\n" +
 	"\x11identity_provider\x18G \x01(\v2\x1a.argon.v1.IdentityProviderR\x10identityProvider\x121\n" +
 	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\x12'\n" +
-	"\x06faults\x18P \x03(\v2\x0f.argon.v1.FaultR\x06faults\"\x8f\x01\n" +
+	"\x06faults\x18P \x03(\v2\x0f.argon.v1.FaultR\x06faults\x12%\n" +
+	"\x0emigrating_from\x18[ \x01(\rR\rmigratingFrom\"\x8f\x01\n" +
 	"\x05Fault\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +

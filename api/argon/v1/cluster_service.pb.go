@@ -3479,7 +3479,9 @@ type CheckUpgradeResponse struct {
 	// All servers in the recommended order, with the leader last.
 	Order []*CheckUpgradeResponse_Step `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
 	// Remedies for the problems that this message describes.
-	Hints         []*Hint `protobuf:"bytes,4,rep,name=hints,proto3" json:"hints,omitempty"`
+	Hints []*Hint `protobuf:"bytes,4,rep,name=hints,proto3" json:"hints,omitempty"`
+	// The catalog has an older schema than this server's version. See FinishUpgrade.
+	Unfinished    bool `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3540,6 +3542,13 @@ func (x *CheckUpgradeResponse) GetHints() []*Hint {
 		return x.Hints
 	}
 	return nil
+}
+
+func (x *CheckUpgradeResponse) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
 }
 
 type SimulateRequest struct {
@@ -3926,6 +3935,86 @@ func (x *SetConsoleCertificateResponse) GetWarnings() []string {
 	return nil
 }
 
+type FinishUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeRequest) Reset() {
+	*x = FinishUpgradeRequest{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeRequest) ProtoMessage() {}
+
+func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{60}
+}
+
+type FinishUpgradeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SchemaVersion uint32                 `protobuf:"varint,1,opt,name=schema_version,json=schemaVersion,proto3" json:"schema_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishUpgradeResponse) Reset() {
+	*x = FinishUpgradeResponse{}
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishUpgradeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishUpgradeResponse) ProtoMessage() {}
+
+func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishUpgradeResponse.ProtoReflect.Descriptor instead.
+func (*FinishUpgradeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_service_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *FinishUpgradeResponse) GetSchemaVersion() uint32 {
+	if x != nil {
+		return x.SchemaVersion
+	}
+	return 0
+}
+
 // A server in the upgrade order.
 type CheckUpgradeResponse_Step struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -3939,7 +4028,7 @@ type CheckUpgradeResponse_Step struct {
 
 func (x *CheckUpgradeResponse_Step) Reset() {
 	*x = CheckUpgradeResponse_Step{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4040,7 @@ func (x *CheckUpgradeResponse_Step) String() string {
 func (*CheckUpgradeResponse_Step) ProtoMessage() {}
 
 func (x *CheckUpgradeResponse_Step) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[60]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4015,7 +4104,7 @@ type SimulateResponse_Summary struct {
 
 func (x *SimulateResponse_Summary) Reset() {
 	*x = SimulateResponse_Summary{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4027,7 +4116,7 @@ func (x *SimulateResponse_Summary) String() string {
 func (*SimulateResponse_Summary) ProtoMessage() {}
 
 func (x *SimulateResponse_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[61]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4206,7 @@ type SimulateResponse_Problem struct {
 
 func (x *SimulateResponse_Problem) Reset() {
 	*x = SimulateResponse_Problem{}
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4218,7 @@ func (x *SimulateResponse_Problem) String() string {
 func (*SimulateResponse_Problem) ProtoMessage() {}
 
 func (x *SimulateResponse_Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_service_proto_msgTypes[62]
+	mi := &file_argon_v1_cluster_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,12 +4479,15 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\amessage\x18\x05 \x01(\tR\amessage\"\x15\n" +
-	"\x13CheckUpgradeRequest\"\xf9\x01\n" +
+	"\x13CheckUpgradeRequest\"\x99\x02\n" +
 	"\x14CheckUpgradeResponse\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready\x12\x18\n" +
 	"\areasons\x18\x02 \x03(\tR\areasons\x129\n" +
 	"\x05order\x18\x03 \x03(\v2#.argon.v1.CheckUpgradeResponse.StepR\x05order\x12$\n" +
-	"\x05hints\x18\x04 \x03(\v2\x0e.argon.v1.HintR\x05hints\x1aP\n" +
+	"\x05hints\x18\x04 \x03(\v2\x0e.argon.v1.HintR\x05hints\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\x05 \x01(\bR\n" +
+	"unfinished\x1aP\n" +
 	"\x04Step\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
@@ -4438,7 +4530,10 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06keyPem\"n\n" +
 	"\x1dSetConsoleCertificateResponse\x121\n" +
 	"\aconsole\x18\x01 \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings*\x9f\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x16\n" +
+	"\x14FinishUpgradeRequest\">\n" +
+	"\x15FinishUpgradeResponse\x12%\n" +
+	"\x0eschema_version\x18\x01 \x01(\rR\rschemaVersion*\x9f\x01\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\x19CLUSTER_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aCLUSTER_STATE_UNCONFIGURED\x10\x01\x12\x1a\n" +
@@ -4455,7 +4550,7 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x19FINDING_LEVEL_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17FINDING_LEVEL_VIOLATION\x10\x01\x12\x19\n" +
 	"\x15FINDING_LEVEL_WARNING\x10\x02\x12\x19\n" +
-	"\x15FINDING_LEVEL_PENDING\x10\x032\x91\x14\n" +
+	"\x15FINDING_LEVEL_PENDING\x10\x032\xfa\x14\n" +
 	"\x0eClusterService\x12H\n" +
 	"\x04Init\x12\x15.argon.v1.InitRequest\x1a\x16.argon.v1.InitResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\acluster\x10\x06\x18\x02\x12G\n" +
@@ -4466,6 +4561,8 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"\x10RenewCertificate\x12!.argon.v1.RenewCertificateRequest\x1a\".argon.v1.RenewCertificateResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\a\x18\x04\x12X\n" +
 	"\bRotateCa\x12\x19.argon.v1.RotateCaRequest\x1a\x1a.argon.v1.RotateCaResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\acluster\x10\a\x18\x018\x02@\x04\x12g\n" +
+	"\rFinishUpgrade\x12\x1e.argon.v1.FinishUpgradeRequest\x1a\x1f.argon.v1.FinishUpgradeResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\acluster\x10\a\x18\x018\x02@\x04\x12T\n" +
 	"\x06Status\x12\x17.argon.v1.StatusRequest\x1a\x18.argon.v1.StatusResponse\"\x17\x8a\xb5\x18\x13\n" +
 	"\acluster\x10\x01\x18\x01 \x018\x04@\x01\x12_\n" +
@@ -4526,7 +4623,7 @@ func file_argon_v1_cluster_service_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_service_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_argon_v1_cluster_service_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(ClusterState)(0),                      // 0: argon.v1.ClusterState
 	(SurvivabilityLimit)(0),                // 1: argon.v1.SurvivabilityLimit
@@ -4591,135 +4688,139 @@ var file_argon_v1_cluster_service_proto_goTypes = []any{
 	(*GetSupportBundleResponse)(nil),       // 60: argon.v1.GetSupportBundleResponse
 	(*SetConsoleCertificateRequest)(nil),   // 61: argon.v1.SetConsoleCertificateRequest
 	(*SetConsoleCertificateResponse)(nil),  // 62: argon.v1.SetConsoleCertificateResponse
-	(*CheckUpgradeResponse_Step)(nil),      // 63: argon.v1.CheckUpgradeResponse.Step
-	(*SimulateResponse_Summary)(nil),       // 64: argon.v1.SimulateResponse.Summary
-	(*SimulateResponse_Problem)(nil),       // 65: argon.v1.SimulateResponse.Problem
-	(*Settings)(nil),                       // 66: argon.v1.Settings
-	(*fieldmaskpb.FieldMask)(nil),          // 67: google.protobuf.FieldMask
-	(*Cluster)(nil),                        // 68: argon.v1.Cluster
-	(*timestamppb.Timestamp)(nil),          // 69: google.protobuf.Timestamp
-	(*Server)(nil),                         // 70: argon.v1.Server
-	(Role)(0),                              // 71: argon.v1.Role
-	(*ServerView)(nil),                     // 72: argon.v1.ServerView
-	(*Hint)(nil),                           // 73: argon.v1.Hint
-	(*Store)(nil),                          // 74: argon.v1.Store
-	(*durationpb.Duration)(nil),            // 75: google.protobuf.Duration
-	(*Token)(nil),                          // 76: argon.v1.Token
-	(*ClientCertificate)(nil),              // 77: argon.v1.ClientCertificate
-	(Balance)(0),                           // 78: argon.v1.Balance
-	(ShutdownPhase)(0),                     // 79: argon.v1.ShutdownPhase
-	(*ConsoleStatus)(nil),                  // 80: argon.v1.ConsoleStatus
+	(*FinishUpgradeRequest)(nil),           // 63: argon.v1.FinishUpgradeRequest
+	(*FinishUpgradeResponse)(nil),          // 64: argon.v1.FinishUpgradeResponse
+	(*CheckUpgradeResponse_Step)(nil),      // 65: argon.v1.CheckUpgradeResponse.Step
+	(*SimulateResponse_Summary)(nil),       // 66: argon.v1.SimulateResponse.Summary
+	(*SimulateResponse_Problem)(nil),       // 67: argon.v1.SimulateResponse.Problem
+	(*Settings)(nil),                       // 68: argon.v1.Settings
+	(*fieldmaskpb.FieldMask)(nil),          // 69: google.protobuf.FieldMask
+	(*Cluster)(nil),                        // 70: argon.v1.Cluster
+	(*timestamppb.Timestamp)(nil),          // 71: google.protobuf.Timestamp
+	(*Server)(nil),                         // 72: argon.v1.Server
+	(Role)(0),                              // 73: argon.v1.Role
+	(*ServerView)(nil),                     // 74: argon.v1.ServerView
+	(*Hint)(nil),                           // 75: argon.v1.Hint
+	(*Store)(nil),                          // 76: argon.v1.Store
+	(*durationpb.Duration)(nil),            // 77: google.protobuf.Duration
+	(*Token)(nil),                          // 78: argon.v1.Token
+	(*ClientCertificate)(nil),              // 79: argon.v1.ClientCertificate
+	(Balance)(0),                           // 80: argon.v1.Balance
+	(ShutdownPhase)(0),                     // 81: argon.v1.ShutdownPhase
+	(*ConsoleStatus)(nil),                  // 82: argon.v1.ConsoleStatus
 }
 var file_argon_v1_cluster_service_proto_depIdxs = []int32{
-	66, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
-	67, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	68, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
-	69, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
+	68, // 0: argon.v1.SetClusterRequest.settings:type_name -> argon.v1.Settings
+	69, // 1: argon.v1.SetClusterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	70, // 2: argon.v1.SetClusterResponse.cluster:type_name -> argon.v1.Cluster
+	71, // 3: argon.v1.HaStatus.paused:type_name -> google.protobuf.Timestamp
 	6,  // 4: argon.v1.PauseHaResponse.status:type_name -> argon.v1.HaStatus
 	6,  // 5: argon.v1.ResumeHaResponse.status:type_name -> argon.v1.HaStatus
 	6,  // 6: argon.v1.GetHaResponse.status:type_name -> argon.v1.HaStatus
-	66, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
-	68, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
-	70, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
-	71, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
-	68, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
-	70, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
-	70, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
-	71, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
-	68, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
-	70, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
-	68, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
+	68, // 7: argon.v1.InitRequest.settings:type_name -> argon.v1.Settings
+	70, // 8: argon.v1.InitResponse.cluster:type_name -> argon.v1.Cluster
+	72, // 9: argon.v1.InitResponse.server:type_name -> argon.v1.Server
+	73, // 10: argon.v1.JoinRequest.roles:type_name -> argon.v1.Role
+	70, // 11: argon.v1.JoinResponse.cluster:type_name -> argon.v1.Cluster
+	72, // 12: argon.v1.JoinResponse.server:type_name -> argon.v1.Server
+	72, // 13: argon.v1.AdmitRequest.server:type_name -> argon.v1.Server
+	73, // 14: argon.v1.AdmitRequest.roles:type_name -> argon.v1.Role
+	70, // 15: argon.v1.AdmitResponse.cluster:type_name -> argon.v1.Cluster
+	72, // 16: argon.v1.AdmitResponse.server:type_name -> argon.v1.Server
+	70, // 17: argon.v1.RotateCaResponse.cluster:type_name -> argon.v1.Cluster
 	0,  // 18: argon.v1.StatusResponse.state:type_name -> argon.v1.ClusterState
-	68, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
-	70, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
-	72, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
+	70, // 19: argon.v1.StatusResponse.cluster:type_name -> argon.v1.Cluster
+	72, // 20: argon.v1.StatusResponse.server:type_name -> argon.v1.Server
+	74, // 21: argon.v1.StatusResponse.servers:type_name -> argon.v1.ServerView
 	3,  // 22: argon.v1.StatusResponse.catalog:type_name -> argon.v1.CatalogUsage
 	28, // 23: argon.v1.StatusResponse.spare_capacity:type_name -> argon.v1.SpareCapacity
 	27, // 24: argon.v1.StatusResponse.survivability:type_name -> argon.v1.Survivability
 	45, // 25: argon.v1.StatusResponse.shutdown:type_name -> argon.v1.ShutdownProgress
-	73, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
-	74, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
+	75, // 26: argon.v1.StatusResponse.hints:type_name -> argon.v1.Hint
+	76, // 27: argon.v1.StatusResponse.stores:type_name -> argon.v1.Store
 	1,  // 28: argon.v1.Survivability.limit:type_name -> argon.v1.SurvivabilityLimit
-	75, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	71, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
-	76, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
-	76, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
-	75, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
-	77, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
-	77, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
-	78, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
+	77, // 29: argon.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	73, // 30: argon.v1.CreateTokenRequest.roles:type_name -> argon.v1.Role
+	78, // 31: argon.v1.CreateTokenResponse.record:type_name -> argon.v1.Token
+	78, // 32: argon.v1.ListTokensResponse.tokens:type_name -> argon.v1.Token
+	77, // 33: argon.v1.IssueClientCertificateRequest.ttl:type_name -> google.protobuf.Duration
+	79, // 34: argon.v1.ListClientsResponse.clients:type_name -> argon.v1.ClientCertificate
+	79, // 35: argon.v1.RevokeClientResponse.revoked:type_name -> argon.v1.ClientCertificate
+	80, // 36: argon.v1.ShowBalanceResponse.balance:type_name -> argon.v1.Balance
 	43, // 37: argon.v1.ShowBalanceResponse.servers:type_name -> argon.v1.BalanceServer
 	44, // 38: argon.v1.ShowBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	69, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
-	75, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
-	73, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
-	79, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
+	71, // 39: argon.v1.ShowBalanceResponse.running:type_name -> google.protobuf.Timestamp
+	77, // 40: argon.v1.ShowBalanceResponse.remaining_time:type_name -> google.protobuf.Duration
+	75, // 41: argon.v1.BalanceMove.hints:type_name -> argon.v1.Hint
+	81, // 42: argon.v1.ShutdownProgress.phase:type_name -> argon.v1.ShutdownPhase
 	45, // 43: argon.v1.ShutDownClusterResponse.shutdown:type_name -> argon.v1.ShutdownProgress
 	44, // 44: argon.v1.RunBalanceResponse.moves:type_name -> argon.v1.BalanceMove
-	75, // 45: argon.v1.CheckClusterRequest.grace:type_name -> google.protobuf.Duration
+	77, // 45: argon.v1.CheckClusterRequest.grace:type_name -> google.protobuf.Duration
 	54, // 46: argon.v1.CheckClusterResponse.findings:type_name -> argon.v1.Finding
 	2,  // 47: argon.v1.Finding.level:type_name -> argon.v1.FindingLevel
-	63, // 48: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
-	73, // 49: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
-	64, // 50: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
-	64, // 51: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
-	65, // 52: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
-	65, // 53: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
-	80, // 54: argon.v1.SetConsoleCertificateResponse.console:type_name -> argon.v1.ConsoleStatus
+	65, // 48: argon.v1.CheckUpgradeResponse.order:type_name -> argon.v1.CheckUpgradeResponse.Step
+	75, // 49: argon.v1.CheckUpgradeResponse.hints:type_name -> argon.v1.Hint
+	66, // 50: argon.v1.SimulateResponse.before:type_name -> argon.v1.SimulateResponse.Summary
+	66, // 51: argon.v1.SimulateResponse.after:type_name -> argon.v1.SimulateResponse.Summary
+	67, // 52: argon.v1.SimulateResponse.waiting:type_name -> argon.v1.SimulateResponse.Problem
+	67, // 53: argon.v1.SimulateResponse.volumes:type_name -> argon.v1.SimulateResponse.Problem
+	82, // 54: argon.v1.SetConsoleCertificateResponse.console:type_name -> argon.v1.ConsoleStatus
 	13, // 55: argon.v1.ClusterService.Init:input_type -> argon.v1.InitRequest
 	15, // 56: argon.v1.ClusterService.Join:input_type -> argon.v1.JoinRequest
 	17, // 57: argon.v1.ClusterService.Admit:input_type -> argon.v1.AdmitRequest
 	19, // 58: argon.v1.ClusterService.RenewCertificate:input_type -> argon.v1.RenewCertificateRequest
 	21, // 59: argon.v1.ClusterService.RotateCa:input_type -> argon.v1.RotateCaRequest
-	25, // 60: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
-	29, // 61: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
-	31, // 62: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
-	33, // 63: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
-	35, // 64: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
-	37, // 65: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
-	39, // 66: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
-	4,  // 67: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
-	7,  // 68: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
-	9,  // 69: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
-	11, // 70: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
-	41, // 71: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
-	50, // 72: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
-	46, // 73: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
-	48, // 74: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
-	23, // 75: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
-	55, // 76: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
-	52, // 77: argon.v1.ClusterService.CheckCluster:input_type -> argon.v1.CheckClusterRequest
-	57, // 78: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
-	59, // 79: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
-	61, // 80: argon.v1.ClusterService.SetConsoleCertificate:input_type -> argon.v1.SetConsoleCertificateRequest
-	14, // 81: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
-	16, // 82: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
-	18, // 83: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
-	20, // 84: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
-	22, // 85: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
-	26, // 86: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
-	30, // 87: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
-	32, // 88: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
-	34, // 89: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
-	36, // 90: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
-	38, // 91: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
-	40, // 92: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
-	5,  // 93: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
-	8,  // 94: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
-	10, // 95: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
-	12, // 96: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
-	42, // 97: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
-	51, // 98: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
-	47, // 99: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
-	49, // 100: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
-	24, // 101: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
-	56, // 102: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
-	53, // 103: argon.v1.ClusterService.CheckCluster:output_type -> argon.v1.CheckClusterResponse
-	58, // 104: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
-	60, // 105: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
-	62, // 106: argon.v1.ClusterService.SetConsoleCertificate:output_type -> argon.v1.SetConsoleCertificateResponse
-	81, // [81:107] is the sub-list for method output_type
-	55, // [55:81] is the sub-list for method input_type
+	63, // 60: argon.v1.ClusterService.FinishUpgrade:input_type -> argon.v1.FinishUpgradeRequest
+	25, // 61: argon.v1.ClusterService.Status:input_type -> argon.v1.StatusRequest
+	29, // 62: argon.v1.ClusterService.CreateToken:input_type -> argon.v1.CreateTokenRequest
+	31, // 63: argon.v1.ClusterService.ListTokens:input_type -> argon.v1.ListTokensRequest
+	33, // 64: argon.v1.ClusterService.DeleteToken:input_type -> argon.v1.DeleteTokenRequest
+	35, // 65: argon.v1.ClusterService.IssueClientCertificate:input_type -> argon.v1.IssueClientCertificateRequest
+	37, // 66: argon.v1.ClusterService.ListClients:input_type -> argon.v1.ListClientsRequest
+	39, // 67: argon.v1.ClusterService.RevokeClient:input_type -> argon.v1.RevokeClientRequest
+	4,  // 68: argon.v1.ClusterService.SetCluster:input_type -> argon.v1.SetClusterRequest
+	7,  // 69: argon.v1.ClusterService.PauseHa:input_type -> argon.v1.PauseHaRequest
+	9,  // 70: argon.v1.ClusterService.ResumeHa:input_type -> argon.v1.ResumeHaRequest
+	11, // 71: argon.v1.ClusterService.GetHa:input_type -> argon.v1.GetHaRequest
+	41, // 72: argon.v1.ClusterService.ShowBalance:input_type -> argon.v1.ShowBalanceRequest
+	50, // 73: argon.v1.ClusterService.RunBalance:input_type -> argon.v1.RunBalanceRequest
+	46, // 74: argon.v1.ClusterService.ShutDownCluster:input_type -> argon.v1.ShutDownClusterRequest
+	48, // 75: argon.v1.ClusterService.CancelClusterShutdown:input_type -> argon.v1.CancelClusterShutdownRequest
+	23, // 76: argon.v1.ClusterService.BackupCluster:input_type -> argon.v1.BackupClusterRequest
+	55, // 77: argon.v1.ClusterService.CheckUpgrade:input_type -> argon.v1.CheckUpgradeRequest
+	52, // 78: argon.v1.ClusterService.CheckCluster:input_type -> argon.v1.CheckClusterRequest
+	57, // 79: argon.v1.ClusterService.Simulate:input_type -> argon.v1.SimulateRequest
+	59, // 80: argon.v1.ClusterService.GetSupportBundle:input_type -> argon.v1.GetSupportBundleRequest
+	61, // 81: argon.v1.ClusterService.SetConsoleCertificate:input_type -> argon.v1.SetConsoleCertificateRequest
+	14, // 82: argon.v1.ClusterService.Init:output_type -> argon.v1.InitResponse
+	16, // 83: argon.v1.ClusterService.Join:output_type -> argon.v1.JoinResponse
+	18, // 84: argon.v1.ClusterService.Admit:output_type -> argon.v1.AdmitResponse
+	20, // 85: argon.v1.ClusterService.RenewCertificate:output_type -> argon.v1.RenewCertificateResponse
+	22, // 86: argon.v1.ClusterService.RotateCa:output_type -> argon.v1.RotateCaResponse
+	64, // 87: argon.v1.ClusterService.FinishUpgrade:output_type -> argon.v1.FinishUpgradeResponse
+	26, // 88: argon.v1.ClusterService.Status:output_type -> argon.v1.StatusResponse
+	30, // 89: argon.v1.ClusterService.CreateToken:output_type -> argon.v1.CreateTokenResponse
+	32, // 90: argon.v1.ClusterService.ListTokens:output_type -> argon.v1.ListTokensResponse
+	34, // 91: argon.v1.ClusterService.DeleteToken:output_type -> argon.v1.DeleteTokenResponse
+	36, // 92: argon.v1.ClusterService.IssueClientCertificate:output_type -> argon.v1.IssueClientCertificateResponse
+	38, // 93: argon.v1.ClusterService.ListClients:output_type -> argon.v1.ListClientsResponse
+	40, // 94: argon.v1.ClusterService.RevokeClient:output_type -> argon.v1.RevokeClientResponse
+	5,  // 95: argon.v1.ClusterService.SetCluster:output_type -> argon.v1.SetClusterResponse
+	8,  // 96: argon.v1.ClusterService.PauseHa:output_type -> argon.v1.PauseHaResponse
+	10, // 97: argon.v1.ClusterService.ResumeHa:output_type -> argon.v1.ResumeHaResponse
+	12, // 98: argon.v1.ClusterService.GetHa:output_type -> argon.v1.GetHaResponse
+	42, // 99: argon.v1.ClusterService.ShowBalance:output_type -> argon.v1.ShowBalanceResponse
+	51, // 100: argon.v1.ClusterService.RunBalance:output_type -> argon.v1.RunBalanceResponse
+	47, // 101: argon.v1.ClusterService.ShutDownCluster:output_type -> argon.v1.ShutDownClusterResponse
+	49, // 102: argon.v1.ClusterService.CancelClusterShutdown:output_type -> argon.v1.CancelClusterShutdownResponse
+	24, // 103: argon.v1.ClusterService.BackupCluster:output_type -> argon.v1.BackupClusterResponse
+	56, // 104: argon.v1.ClusterService.CheckUpgrade:output_type -> argon.v1.CheckUpgradeResponse
+	53, // 105: argon.v1.ClusterService.CheckCluster:output_type -> argon.v1.CheckClusterResponse
+	58, // 106: argon.v1.ClusterService.Simulate:output_type -> argon.v1.SimulateResponse
+	60, // 107: argon.v1.ClusterService.GetSupportBundle:output_type -> argon.v1.GetSupportBundleResponse
+	62, // 108: argon.v1.ClusterService.SetConsoleCertificate:output_type -> argon.v1.SetConsoleCertificateResponse
+	82, // [82:109] is the sub-list for method output_type
+	55, // [55:82] is the sub-list for method input_type
 	55, // [55:55] is the sub-list for extension type_name
 	55, // [55:55] is the sub-list for extension extendee
 	0,  // [0:55] is the sub-list for field type_name
@@ -4742,7 +4843,7 @@ func file_argon_v1_cluster_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_service_proto_rawDesc), len(file_argon_v1_cluster_service_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   63,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -173,8 +173,9 @@ type DevicePoolStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Devices []*HostDeviceView      `protobuf:"bytes,1,rep,name=devices,proto3" json:"devices,omitempty"`
 	// The number of devices in the pool, and the number that a machine could get now.
-	Total         uint32 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
-	Free          uint32 `protobuf:"varint,3,opt,name=free,proto3" json:"free,omitempty"`
+	Total         uint32       `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	Free          uint32       `protobuf:"varint,3,opt,name=free,proto3" json:"free,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -228,6 +229,13 @@ func (x *DevicePoolStatus) GetFree() uint32 {
 		return x.Free
 	}
 	return 0
+}
+
+func (x *DevicePoolStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 type HostDeviceView struct {
@@ -436,11 +444,14 @@ const file_argon_v1_device_pool_proto_rawDesc = "" +
 	"\bprojects\x18\x05 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\aproject\x10\x01R\bprojects:\x19\xbaH\x16\"\x14\n" +
 	"\apci_ids\n" +
-	"\ausb_ids\x10\x01\"p\n" +
+	"\ausb_ids\x10\x01\"\xa5\x01\n" +
 	"\x10DevicePoolStatus\x122\n" +
 	"\adevices\x18\x01 \x03(\v2\x18.argon.v1.HostDeviceViewR\adevices\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\rR\x05total\x12\x12\n" +
-	"\x04free\x18\x03 \x01(\rR\x04free\"\x86\x01\n" +
+	"\x04free\x18\x03 \x01(\rR\x04free\x123\n" +
+	"\n" +
+	"conditions\x18\x04 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\x86\x01\n" +
 	"\x0eHostDeviceView\x12,\n" +
 	"\x06device\x18\x01 \x01(\v2\x14.argon.v1.HostDeviceR\x06device\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x14\n" +
@@ -479,22 +490,24 @@ var file_argon_v1_device_pool_proto_goTypes = []any{
 	(*ListHostDevicesRequest)(nil),  // 4: argon.v1.ListHostDevicesRequest
 	(*ListHostDevicesResponse)(nil), // 5: argon.v1.ListHostDevicesResponse
 	(*Meta)(nil),                    // 6: argon.v1.Meta
-	(*HostDevice)(nil),              // 7: argon.v1.HostDevice
+	(*Condition)(nil),               // 7: argon.v1.Condition
+	(*HostDevice)(nil),              // 8: argon.v1.HostDevice
 }
 var file_argon_v1_device_pool_proto_depIdxs = []int32{
 	6, // 0: argon.v1.DevicePool.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
 	2, // 2: argon.v1.DevicePool.status:type_name -> argon.v1.DevicePoolStatus
 	3, // 3: argon.v1.DevicePoolStatus.devices:type_name -> argon.v1.HostDeviceView
-	7, // 4: argon.v1.HostDeviceView.device:type_name -> argon.v1.HostDevice
-	3, // 5: argon.v1.ListHostDevicesResponse.devices:type_name -> argon.v1.HostDeviceView
-	4, // 6: argon.v1.DevicePoolService.ListHostDevices:input_type -> argon.v1.ListHostDevicesRequest
-	5, // 7: argon.v1.DevicePoolService.ListHostDevices:output_type -> argon.v1.ListHostDevicesResponse
-	7, // [7:8] is the sub-list for method output_type
-	6, // [6:7] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	7, // 4: argon.v1.DevicePoolStatus.conditions:type_name -> argon.v1.Condition
+	8, // 5: argon.v1.HostDeviceView.device:type_name -> argon.v1.HostDevice
+	3, // 6: argon.v1.ListHostDevicesResponse.devices:type_name -> argon.v1.HostDeviceView
+	4, // 7: argon.v1.DevicePoolService.ListHostDevices:input_type -> argon.v1.ListHostDevicesRequest
+	5, // 8: argon.v1.DevicePoolService.ListHostDevices:output_type -> argon.v1.ListHostDevicesResponse
+	8, // [8:9] is the sub-list for method output_type
+	7, // [7:8] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_device_pool_proto_init() }

@@ -196,7 +196,8 @@ type FirewallRuleStatus struct {
 	// The names of the machines that the rule currently applies to.
 	Machines []string `protobuf:"bytes,3,rep,name=machines,proto3" json:"machines,omitempty"`
 	// The reasons why the rule currently has no effect, one line each. Empty if it is active.
-	InactiveReasons []string `protobuf:"bytes,4,rep,name=inactive_reasons,json=inactiveReasons,proto3" json:"inactive_reasons,omitempty"`
+	InactiveReasons []string     `protobuf:"bytes,4,rep,name=inactive_reasons,json=inactiveReasons,proto3" json:"inactive_reasons,omitempty"`
+	Conditions      []*Condition `protobuf:"bytes,5,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -255,6 +256,13 @@ func (x *FirewallRuleStatus) GetMachines() []string {
 func (x *FirewallRuleStatus) GetInactiveReasons() []string {
 	if x != nil {
 		return x.InactiveReasons
+	}
+	return nil
+}
+
+func (x *FirewallRuleStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -534,12 +542,15 @@ const file_argon_v1_firewall_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.FirewallRuleSpecR\x04spec\x124\n" +
 	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.FirewallRuleStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
-	"\rfirewall-rule\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\x7f\n" +
+	"\rfirewall-rule\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xb4\x01\n" +
 	"\x12FirewallRuleStatus\x12\x12\n" +
 	"\x04from\x18\x01 \x03(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x03(\tR\x02to\x12\x1a\n" +
 	"\bmachines\x18\x03 \x03(\tR\bmachines\x12)\n" +
-	"\x10inactive_reasons\x18\x04 \x03(\tR\x0finactiveReasons\"\xaf\x03\n" +
+	"\x10inactive_reasons\x18\x04 \x03(\tR\x0finactiveReasons\x123\n" +
+	"\n" +
+	"conditions\x18\x05 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xaf\x03\n" +
 	"\x10FirewallRuleSpec\x128\n" +
 	"\n" +
 	"network_id\x18\x01 \x01(\tB\x19\xbaH\x03\xc8\x01\x01\x9a\xb5\x18\v\n" +
@@ -594,21 +605,23 @@ var file_argon_v1_firewall_proto_goTypes = []any{
 	(*FirewallPeer)(nil),       // 5: argon.v1.FirewallPeer
 	(*PortRange)(nil),          // 6: argon.v1.PortRange
 	(*Meta)(nil),               // 7: argon.v1.Meta
+	(*Condition)(nil),          // 8: argon.v1.Condition
 }
 var file_argon_v1_firewall_proto_depIdxs = []int32{
 	7, // 0: argon.v1.FirewallRule.meta:type_name -> argon.v1.Meta
 	4, // 1: argon.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
 	3, // 2: argon.v1.FirewallRule.status:type_name -> argon.v1.FirewallRuleStatus
-	0, // 3: argon.v1.FirewallRuleSpec.action:type_name -> argon.v1.FirewallAction
-	5, // 4: argon.v1.FirewallRuleSpec.from:type_name -> argon.v1.FirewallPeer
-	5, // 5: argon.v1.FirewallRuleSpec.to:type_name -> argon.v1.FirewallPeer
-	1, // 6: argon.v1.FirewallRuleSpec.protocol:type_name -> argon.v1.FirewallProtocol
-	6, // 7: argon.v1.FirewallRuleSpec.ports:type_name -> argon.v1.PortRange
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	8, // 3: argon.v1.FirewallRuleStatus.conditions:type_name -> argon.v1.Condition
+	0, // 4: argon.v1.FirewallRuleSpec.action:type_name -> argon.v1.FirewallAction
+	5, // 5: argon.v1.FirewallRuleSpec.from:type_name -> argon.v1.FirewallPeer
+	5, // 6: argon.v1.FirewallRuleSpec.to:type_name -> argon.v1.FirewallPeer
+	1, // 7: argon.v1.FirewallRuleSpec.protocol:type_name -> argon.v1.FirewallProtocol
+	6, // 8: argon.v1.FirewallRuleSpec.ports:type_name -> argon.v1.PortRange
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	9, // [9:9] is the sub-list for extension type_name
+	9, // [9:9] is the sub-list for extension extendee
+	0, // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_firewall_proto_init() }

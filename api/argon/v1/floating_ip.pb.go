@@ -97,7 +97,8 @@ type FloatingIPStatus struct {
 	UnavailableServers []string `protobuf:"bytes,3,rep,name=unavailable_servers,json=unavailableServers,proto3" json:"unavailable_servers,omitempty"`
 	// The names of the servers that may still answer for an earlier target. A new target and a deletion
 	// take effect when they have released the addresses.
-	ReleasingServers []string `protobuf:"bytes,4,rep,name=releasing_servers,json=releasingServers,proto3" json:"releasing_servers,omitempty"`
+	ReleasingServers []string     `protobuf:"bytes,4,rep,name=releasing_servers,json=releasingServers,proto3" json:"releasing_servers,omitempty"`
+	Conditions       []*Condition `protobuf:"bytes,5,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -156,6 +157,13 @@ func (x *FloatingIPStatus) GetUnavailableServers() []string {
 func (x *FloatingIPStatus) GetReleasingServers() []string {
 	if x != nil {
 		return x.ReleasingServers
+	}
+	return nil
+}
+
+func (x *FloatingIPStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -345,12 +353,15 @@ const file_argon_v1_floating_ip_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
 	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.FloatingIPSpecR\x04spec\x122\n" +
 	"\x06status\x18\x03 \x01(\v2\x1a.argon.v1.FloatingIPStatusR\x06status:\x1d\x92\xb5\x18\x19\n" +
-	"\vfloating-ip\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xa2\x01\n" +
+	"\vfloating-ip\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xd7\x01\n" +
 	"\x10FloatingIPStatus\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12/\n" +
 	"\x13unavailable_servers\x18\x03 \x03(\tR\x12unavailableServers\x12+\n" +
-	"\x11releasing_servers\x18\x04 \x03(\tR\x10releasingServers\"\x8e\x01\n" +
+	"\x11releasing_servers\x18\x04 \x03(\tR\x10releasingServers\x123\n" +
+	"\n" +
+	"conditions\x18\x05 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\x8e\x01\n" +
 	"\x0eFloatingIPSpec\x128\n" +
 	"\n" +
 	"network_id\x18\x01 \x01(\tB\x19\xbaH\x03\xc8\x01\x01\x9a\xb5\x18\v\n" +
@@ -386,18 +397,20 @@ var file_argon_v1_floating_ip_proto_goTypes = []any{
 	(*FloatingIPTarget)(nil), // 3: argon.v1.FloatingIPTarget
 	(*FloatingIPPort)(nil),   // 4: argon.v1.FloatingIPPort
 	(*Meta)(nil),             // 5: argon.v1.Meta
+	(*Condition)(nil),        // 6: argon.v1.Condition
 }
 var file_argon_v1_floating_ip_proto_depIdxs = []int32{
 	5, // 0: argon.v1.FloatingIP.meta:type_name -> argon.v1.Meta
 	2, // 1: argon.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
 	1, // 2: argon.v1.FloatingIP.status:type_name -> argon.v1.FloatingIPStatus
-	3, // 3: argon.v1.FloatingIPSpec.to:type_name -> argon.v1.FloatingIPTarget
-	4, // 4: argon.v1.FloatingIPTarget.ports:type_name -> argon.v1.FloatingIPPort
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	6, // 3: argon.v1.FloatingIPStatus.conditions:type_name -> argon.v1.Condition
+	3, // 4: argon.v1.FloatingIPSpec.to:type_name -> argon.v1.FloatingIPTarget
+	4, // 5: argon.v1.FloatingIPTarget.ports:type_name -> argon.v1.FloatingIPPort
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_floating_ip_proto_init() }

@@ -220,6 +220,7 @@ type ImageStatus struct {
 	Automatic bool `protobuf:"varint,12,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// When an automatic image lost its last user. Unset while the image is in use.
 	UnusedSince   *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=unused_since,json=unusedSince,proto3" json:"unused_since,omitempty"`
+	Conditions    []*Condition           `protobuf:"bytes,14,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -341,6 +342,13 @@ func (x *ImageStatus) GetAutomatic() bool {
 func (x *ImageStatus) GetUnusedSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UnusedSince
+	}
+	return nil
+}
+
+func (x *ImageStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -782,6 +790,7 @@ func (x *RegistrySpec) GetSkipCheck() bool {
 
 type RegistryStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Conditions    []*Condition           `protobuf:"bytes,1,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -816,6 +825,13 @@ func (*RegistryStatus) Descriptor() ([]byte, []int) {
 	return file_argon_v1_image_proto_rawDescGZIP(), []int{8}
 }
 
+func (x *RegistryStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
 var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
@@ -827,7 +843,7 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ImageStatusR\x06status: \x92\xb5\x18\x1c\n" +
 	"\x05image\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aflatten\"6\n" +
 	"\tImageSpec\x12)\n" +
-	"\breplicas\x18\x01 \x01(\rB\r\xbaH\x06*\x04\x18\x03(\x01\xa0\xb5\x18\x01R\breplicas\"\x8c\x04\n" +
+	"\breplicas\x18\x01 \x01(\rB\r\xbaH\x06*\x04\x18\x03(\x01\xa0\xb5\x18\x01R\breplicas\"\xc1\x04\n" +
 	"\vImageStatus\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x12\x16\n" +
@@ -844,7 +860,10 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	" \x03(\tR\x04tags\x12#\n" +
 	"\rsource_digest\x18\v \x01(\tR\fsourceDigest\x12\x1c\n" +
 	"\tautomatic\x18\f \x01(\bR\tautomatic\x12=\n" +
-	"\funused_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vunusedSince\"\x91\x01\n" +
+	"\funused_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vunusedSince\x123\n" +
+	"\n" +
+	"conditions\x18\x0e \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\x91\x01\n" +
 	"\fMachineHints\x12\x12\n" +
 	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12!\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04R\vmemoryBytes\x12.\n" +
@@ -888,8 +907,11 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
 	"plain_http\x18\x04 \x01(\bR\tplainHttp\x12\x1d\n" +
 	"\n" +
-	"skip_check\x18\x05 \x01(\bR\tskipCheck\"\x10\n" +
-	"\x0eRegistryStatus*q\n" +
+	"skip_check\x18\x05 \x01(\bR\tskipCheck\"E\n" +
+	"\x0eRegistryStatus\x123\n" +
+	"\n" +
+	"conditions\x18\x01 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions*q\n" +
 	"\n" +
 	"PullPolicy\x12\x1b\n" +
 	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -926,8 +948,9 @@ var file_argon_v1_image_proto_goTypes = []any{
 	(*Meta)(nil),                  // 11: argon.v1.Meta
 	(Architecture)(0),             // 12: argon.v1.Architecture
 	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(Firmware)(0),                 // 14: argon.v1.Firmware
-	(*HealthCheck)(nil),           // 15: argon.v1.HealthCheck
+	(*Condition)(nil),             // 14: argon.v1.Condition
+	(Firmware)(0),                 // 15: argon.v1.Firmware
+	(*HealthCheck)(nil),           // 16: argon.v1.HealthCheck
 }
 var file_argon_v1_image_proto_depIdxs = []int32{
 	11, // 0: argon.v1.Image.meta:type_name -> argon.v1.Meta
@@ -938,18 +961,20 @@ var file_argon_v1_image_proto_depIdxs = []int32{
 	12, // 5: argon.v1.ImageStatus.architectures:type_name -> argon.v1.Architecture
 	6,  // 6: argon.v1.ImageStatus.config:type_name -> argon.v1.ImageConfig
 	13, // 7: argon.v1.ImageStatus.unused_since:type_name -> google.protobuf.Timestamp
-	14, // 8: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
-	13, // 9: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
-	10, // 10: argon.v1.ImageConfig.labels:type_name -> argon.v1.ImageConfig.LabelsEntry
-	15, // 11: argon.v1.ImageConfig.health:type_name -> argon.v1.HealthCheck
-	11, // 12: argon.v1.Registry.meta:type_name -> argon.v1.Meta
-	8,  // 13: argon.v1.Registry.spec:type_name -> argon.v1.RegistrySpec
-	9,  // 14: argon.v1.Registry.status:type_name -> argon.v1.RegistryStatus
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	14, // 8: argon.v1.ImageStatus.conditions:type_name -> argon.v1.Condition
+	15, // 9: argon.v1.MachineHints.firmware:type_name -> argon.v1.Firmware
+	13, // 10: argon.v1.ImageCopy.since:type_name -> google.protobuf.Timestamp
+	10, // 11: argon.v1.ImageConfig.labels:type_name -> argon.v1.ImageConfig.LabelsEntry
+	16, // 12: argon.v1.ImageConfig.health:type_name -> argon.v1.HealthCheck
+	11, // 13: argon.v1.Registry.meta:type_name -> argon.v1.Meta
+	8,  // 14: argon.v1.Registry.spec:type_name -> argon.v1.RegistrySpec
+	9,  // 15: argon.v1.Registry.status:type_name -> argon.v1.RegistryStatus
+	14, // 16: argon.v1.RegistryStatus.conditions:type_name -> argon.v1.Condition
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_image_proto_init() }

@@ -1417,7 +1417,8 @@ type MachineStatus struct {
 	// The machine is waiting for a failover, and its lost server may still have the frozen guest.
 	ServerLost bool `protobuf:"varint,40,opt,name=server_lost,json=serverLost,proto3" json:"server_lost,omitempty"`
 	// For an instance: its server has yet to unpack the image of the next revision.
-	AwaitsImage   bool `protobuf:"varint,41,opt,name=awaits_image,json=awaitsImage,proto3" json:"awaits_image,omitempty"`
+	AwaitsImage   bool         `protobuf:"varint,41,opt,name=awaits_image,json=awaitsImage,proto3" json:"awaits_image,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,42,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1737,6 +1738,13 @@ func (x *MachineStatus) GetAwaitsImage() bool {
 		return x.AwaitsImage
 	}
 	return false
+}
+
+func (x *MachineStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 // InstanceOf identifies an instance of an app.
@@ -2942,7 +2950,7 @@ type Container struct {
 	// The container is a bus, which stores the messages of all apps. It runs Argon's own executable and
 	// has no image. To create one, give the size of its volume and leave the other fields unset.
 	Bus bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
-	// If set, the container is the file server of a share. Only ShareService can set this field.
+	// If set, the container is the file server of a share. Only a share can set this field.
 	Export *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`
 	// If set, the container holds a server's mount of the share in MachineSpec.shares. Only
 	// ShareService sets this field.
@@ -5243,7 +5251,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:+\x92\xb5\x18'\n" +
-	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes\"\xfb\f\n" +
+	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes\"\xb0\r\n" +
 	"\rMachineStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
@@ -5297,7 +5305,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06paused\x18' \x01(\bR\x06paused\x12\x1f\n" +
 	"\vserver_lost\x18( \x01(\bR\n" +
 	"serverLost\x12!\n" +
-	"\fawaits_image\x18) \x01(\bR\vawaitsImageB\x0e\n" +
+	"\fawaits_image\x18) \x01(\bR\vawaitsImage\x123\n" +
+	"\n" +
+	"conditions\x18* \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditionsB\x0e\n" +
 	"\f_cpu_percent\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
@@ -5870,10 +5881,11 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(Acceleration)(0),             // 60: argon.v1.Acceleration
 	(*HostDevice)(nil),            // 61: argon.v1.HostDevice
 	(*Hint)(nil),                  // 62: argon.v1.Hint
-	(*durationpb.Duration)(nil),   // 63: google.protobuf.Duration
-	(*Storage)(nil),               // 64: argon.v1.Storage
-	(Architecture)(0),             // 65: argon.v1.Architecture
-	(CpuLevel)(0),                 // 66: argon.v1.CpuLevel
+	(*Condition)(nil),             // 63: argon.v1.Condition
+	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(*Storage)(nil),               // 65: argon.v1.Storage
+	(Architecture)(0),             // 66: argon.v1.Architecture
+	(CpuLevel)(0),                 // 67: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
 	58, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
@@ -5893,84 +5905,85 @@ var file_argon_v1_machine_proto_depIdxs = []int32{
 	45, // 14: argon.v1.MachineStatus.cloud_init:type_name -> argon.v1.CloudInit
 	62, // 15: argon.v1.MachineStatus.hints:type_name -> argon.v1.Hint
 	55, // 16: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	26, // 17: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	59, // 18: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
-	59, // 19: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	44, // 20: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	43, // 21: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	60, // 22: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	18, // 23: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	42, // 24: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	45, // 25: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	19, // 26: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	63, // 27: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	63, // 28: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	34, // 29: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	17, // 30: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	16, // 31: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	33, // 32: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	29, // 33: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	28, // 34: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
-	63, // 35: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
-	56, // 36: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
-	64, // 37: argon.v1.MachineSpec.storage:type_name -> argon.v1.Storage
-	54, // 38: argon.v1.MachineSpec.volumes:type_name -> argon.v1.AppVolume
-	53, // 39: argon.v1.MachineSpec.new_disks:type_name -> argon.v1.NewDisk
-	32, // 40: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	10, // 41: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	11, // 42: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	12, // 43: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	13, // 44: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	14, // 45: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	15, // 46: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	5,  // 47: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	6,  // 48: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	7,  // 49: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	8,  // 50: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	9,  // 51: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	65, // 52: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
-	3,  // 53: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
-	4,  // 54: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
-	1,  // 55: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
-	2,  // 56: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
-	40, // 57: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	41, // 58: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	39, // 59: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	31, // 60: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	30, // 61: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	35, // 62: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
-	36, // 63: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
-	57, // 64: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
-	37, // 65: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
-	38, // 66: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
-	63, // 67: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	63, // 68: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	63, // 69: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
-	63, // 70: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
-	48, // 71: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	48, // 72: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	66, // 73: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	15, // 74: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	60, // 75: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
-	21, // 76: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	59, // 77: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	59, // 78: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	50, // 79: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	63, // 80: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	59, // 81: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	59, // 82: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	50, // 83: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	63, // 84: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	59, // 85: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	59, // 86: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	59, // 87: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	64, // 88: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
-	64, // 89: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	90, // [90:90] is the sub-list for method output_type
-	90, // [90:90] is the sub-list for method input_type
-	90, // [90:90] is the sub-list for extension type_name
-	90, // [90:90] is the sub-list for extension extendee
-	0,  // [0:90] is the sub-list for field type_name
+	63, // 17: argon.v1.MachineStatus.conditions:type_name -> argon.v1.Condition
+	26, // 18: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	59, // 19: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
+	59, // 20: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	44, // 21: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	43, // 22: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	60, // 23: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	18, // 24: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	42, // 25: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	45, // 26: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	19, // 27: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	64, // 28: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	64, // 29: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	34, // 30: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	17, // 31: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	16, // 32: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	33, // 33: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	29, // 34: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	28, // 35: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	64, // 36: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
+	56, // 37: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
+	65, // 38: argon.v1.MachineSpec.storage:type_name -> argon.v1.Storage
+	54, // 39: argon.v1.MachineSpec.volumes:type_name -> argon.v1.AppVolume
+	53, // 40: argon.v1.MachineSpec.new_disks:type_name -> argon.v1.NewDisk
+	32, // 41: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	10, // 42: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	11, // 43: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	12, // 44: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	13, // 45: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	14, // 46: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	15, // 47: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	5,  // 48: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	6,  // 49: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	7,  // 50: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	8,  // 51: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	9,  // 52: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	66, // 53: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	3,  // 54: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	4,  // 55: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	1,  // 56: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
+	2,  // 57: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
+	40, // 58: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	41, // 59: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	39, // 60: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	31, // 61: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	30, // 62: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	35, // 63: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
+	36, // 64: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
+	57, // 65: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
+	37, // 66: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
+	38, // 67: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
+	64, // 68: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	64, // 69: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	64, // 70: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
+	64, // 71: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
+	48, // 72: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	48, // 73: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	67, // 74: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 75: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	60, // 76: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
+	21, // 77: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	59, // 78: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	59, // 79: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	50, // 80: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	64, // 81: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	59, // 82: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	59, // 83: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	50, // 84: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	64, // 85: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	59, // 86: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	59, // 87: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	59, // 88: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	65, // 89: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	65, // 90: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	91, // [91:91] is the sub-list for method output_type
+	91, // [91:91] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }

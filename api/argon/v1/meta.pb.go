@@ -43,8 +43,7 @@ type Meta struct {
 	// The last change that a user requested. Unset if there has been none since creation. The cluster's
 	// own updates do not count.
 	LastChange *Change `protobuf:"bytes,7,opt,name=last_change,json=lastChange,proto3" json:"last_change,omitempty"`
-	// The record cannot be removed while this is set. Only volumes, machines, apps and the kinds in
-	// Resource have it.
+	// The record cannot be removed while this is set. Only the kinds in Resource have it.
 	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
 	// The sorted keys of the inherited labels. A label is inherited if it was copied from another
 	// record, such as the source of a clone, and no user has set it since. Inherited labels are
@@ -186,6 +185,81 @@ func (x *Meta) GetManagedBy() string {
 	return ""
 }
 
+// Condition is one aspect of a resource's status. Every kind has these types:
+//
+//   - "ready": the resource has reached the state that its spec asks for. A stopped workload can be ready. A kind
+//     that no server reports on, such as a user or a firewall rule, is ready once it is stored.
+//   - "failed": the last attempt to reach that state has failed, so that waiting may not help.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Type  string                 `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	Holds bool                   `protobuf:"varint,2,opt,name=holds,proto3" json:"holds,omitempty"`
+	// Why the resource is not ready, or has failed.
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// The meta.generation of the spec to which the condition applies.
+	ObservedGeneration int64 `protobuf:"varint,4,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_argon_v1_meta_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_meta_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_argon_v1_meta_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Condition) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *Condition) GetHolds() bool {
+	if x != nil {
+		return x.Holds
+	}
+	return false
+}
+
+func (x *Condition) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Condition) GetObservedGeneration() int64 {
+	if x != nil {
+		return x.ObservedGeneration
+	}
+	return 0
+}
+
 // Change records who changed a record.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -201,7 +275,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_argon_v1_meta_proto_msgTypes[1]
+	mi := &file_argon_v1_meta_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -213,7 +287,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_meta_proto_msgTypes[1]
+	mi := &file_argon_v1_meta_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -226,7 +300,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_argon_v1_meta_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_meta_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Change) GetBy() string {
@@ -268,7 +342,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_argon_v1_meta_proto_msgTypes[2]
+	mi := &file_argon_v1_meta_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -280,7 +354,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_meta_proto_msgTypes[2]
+	mi := &file_argon_v1_meta_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -293,7 +367,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_argon_v1_meta_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_meta_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Resources) GetCpus() uint32 {
@@ -343,7 +417,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_argon_v1_meta_proto_msgTypes[3]
+	mi := &file_argon_v1_meta_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -355,7 +429,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_meta_proto_msgTypes[3]
+	mi := &file_argon_v1_meta_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -368,7 +442,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_meta_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_meta_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Progress) GetPhase() string {
@@ -418,7 +492,12 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"managed_by\x18\r \x01(\tR\tmanagedBy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
+	"\tCondition\x12\x12\n" +
+	"\x04type\x18\x01 \x01(\tR\x04type\x12\x14\n" +
+	"\x05holds\x18\x02 \x01(\bR\x05holds\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12/\n" +
+	"\x13observed_generation\x18\x04 \x01(\x03R\x12observedGeneration\"m\n" +
 	"\x06Change\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12#\n" +
@@ -449,20 +528,21 @@ func file_argon_v1_meta_proto_rawDescGZIP() []byte {
 	return file_argon_v1_meta_proto_rawDescData
 }
 
-var file_argon_v1_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_argon_v1_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_argon_v1_meta_proto_goTypes = []any{
 	(*Meta)(nil),                  // 0: argon.v1.Meta
-	(*Change)(nil),                // 1: argon.v1.Change
-	(*Resources)(nil),             // 2: argon.v1.Resources
-	(*Progress)(nil),              // 3: argon.v1.Progress
-	nil,                           // 4: argon.v1.Meta.LabelsEntry
-	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(*Condition)(nil),             // 1: argon.v1.Condition
+	(*Change)(nil),                // 2: argon.v1.Change
+	(*Resources)(nil),             // 3: argon.v1.Resources
+	(*Progress)(nil),              // 4: argon.v1.Progress
+	nil,                           // 5: argon.v1.Meta.LabelsEntry
+	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
 }
 var file_argon_v1_meta_proto_depIdxs = []int32{
-	5, // 0: argon.v1.Meta.created:type_name -> google.protobuf.Timestamp
-	4, // 1: argon.v1.Meta.labels:type_name -> argon.v1.Meta.LabelsEntry
-	1, // 2: argon.v1.Meta.last_change:type_name -> argon.v1.Change
-	5, // 3: argon.v1.Change.time:type_name -> google.protobuf.Timestamp
+	6, // 0: argon.v1.Meta.created:type_name -> google.protobuf.Timestamp
+	5, // 1: argon.v1.Meta.labels:type_name -> argon.v1.Meta.LabelsEntry
+	2, // 2: argon.v1.Meta.last_change:type_name -> argon.v1.Change
+	6, // 3: argon.v1.Change.time:type_name -> google.protobuf.Timestamp
 	4, // [4:4] is the sub-list for method output_type
 	4, // [4:4] is the sub-list for method input_type
 	4, // [4:4] is the sub-list for extension type_name
@@ -481,7 +561,7 @@ func file_argon_v1_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_meta_proto_rawDesc), len(file_argon_v1_meta_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

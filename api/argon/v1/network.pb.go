@@ -463,6 +463,7 @@ type NetworkStatus struct {
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The NICs of the project, sorted by address. Only GetResource returns them.
 	Members       []*NetworkMember `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`
+	Conditions    []*Condition     `protobuf:"bytes,7,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -535,6 +536,13 @@ func (x *NetworkStatus) GetWarnings() []string {
 func (x *NetworkStatus) GetMembers() []*NetworkMember {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *NetworkStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -667,7 +675,7 @@ const file_argon_v1_network_proto_rawDesc = "" +
 	"\x06own_as\x18\x03 \x01(\rB\x06\xbaH\x03\xc8\x01\x01R\x05ownAs\x12&\n" +
 	"\bpassword\x18\x04 \x01(\tB\n" +
 	"\xbaH\x04r\x02(P\x80\x01\x01R\bpassword\x12\x1c\n" +
-	"\x04hops\x18\x05 \x01(\rB\b\xbaH\x05*\x03\x18\xff\x01R\x04hops\"\xdd\x01\n" +
+	"\x04hops\x18\x05 \x01(\rB\b\xbaH\x05*\x03\x18\xff\x01R\x04hops\"\x92\x02\n" +
 	"\rNetworkStatus\x12\x10\n" +
 	"\x03vni\x18\x01 \x01(\rR\x03vni\x12\x1e\n" +
 	"\n" +
@@ -676,7 +684,10 @@ const file_argon_v1_network_proto_rawDesc = "" +
 	"\x13unavailable_servers\x18\x03 \x03(\tR\x12unavailableServers\x12\x1a\n" +
 	"\bproblems\x18\x04 \x03(\tR\bproblems\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x121\n" +
-	"\amembers\x18\x06 \x03(\v2\x17.argon.v1.NetworkMemberR\amembers\"\xcd\x01\n" +
+	"\amembers\x18\x06 \x03(\v2\x17.argon.v1.NetworkMemberR\amembers\x123\n" +
+	"\n" +
+	"conditions\x18\a \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xcd\x01\n" +
 	"\rNetworkMember\x12\x18\n" +
 	"\amachine\x18\x01 \x01(\tR\amachine\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x1c\n" +
@@ -708,6 +719,7 @@ var file_argon_v1_network_proto_goTypes = []any{
 	(*NetworkStatus)(nil), // 5: argon.v1.NetworkStatus
 	(*NetworkMember)(nil), // 6: argon.v1.NetworkMember
 	(*Meta)(nil),          // 7: argon.v1.Meta
+	(*Condition)(nil),     // 8: argon.v1.Condition
 }
 var file_argon_v1_network_proto_depIdxs = []int32{
 	7, // 0: argon.v1.Network.meta:type_name -> argon.v1.Meta
@@ -717,11 +729,12 @@ var file_argon_v1_network_proto_depIdxs = []int32{
 	3, // 4: argon.v1.NetworkSpec.bridged:type_name -> argon.v1.Bridged
 	4, // 5: argon.v1.Bridged.bgp_peer:type_name -> argon.v1.BgpPeer
 	6, // 6: argon.v1.NetworkStatus.members:type_name -> argon.v1.NetworkMember
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	8, // 7: argon.v1.NetworkStatus.conditions:type_name -> argon.v1.Condition
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_network_proto_init() }

@@ -96,7 +96,8 @@ type NotifierStatus struct {
 	OpenIncidents []*Incident            `protobuf:"bytes,2,rep,name=open_incidents,json=openIncidents,proto3" json:"open_incidents,omitempty"`
 	LastSent      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=last_sent,json=lastSent,proto3" json:"last_sent,omitempty"`
 	// Why the last delivery failed.
-	Problem       string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem       string       `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,5,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +158,13 @@ func (x *NotifierStatus) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *NotifierStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 // Exactly one of webhook_url and smtp_server is required.
@@ -427,12 +435,15 @@ const file_argon_v1_notifier_service_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12*\n" +
 	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.NotifierSpecR\x04spec\x120\n" +
 	"\x06status\x18\x03 \x01(\v2\x18.argon.v1.NotifierStatusR\x06status:\x1a\x92\xb5\x18\x16\n" +
-	"\bnotifier\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xb8\x01\n" +
+	"\bnotifier\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xed\x01\n" +
 	"\x0eNotifierStatus\x12\x18\n" +
 	"\awebhook\x18\x01 \x01(\tR\awebhook\x129\n" +
 	"\x0eopen_incidents\x18\x02 \x03(\v2\x12.argon.v1.IncidentR\ropenIncidents\x127\n" +
 	"\tlast_sent\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\blastSent\x12\x18\n" +
-	"\aproblem\x18\x04 \x01(\tR\aproblem\"\xd5\x02\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x123\n" +
+	"\n" +
+	"conditions\x18\x05 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\xd5\x02\n" +
 	"\fNotifierSpec\x12$\n" +
 	"\vwebhook_url\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
 	"webhookUrl\x12\x1f\n" +
@@ -479,7 +490,8 @@ var file_argon_v1_notifier_service_proto_goTypes = []any{
 	(*TestNotifierResponse)(nil),  // 5: argon.v1.TestNotifierResponse
 	(*Meta)(nil),                  // 6: argon.v1.Meta
 	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
+	(*Condition)(nil),             // 8: argon.v1.Condition
+	(*durationpb.Duration)(nil),   // 9: google.protobuf.Duration
 }
 var file_argon_v1_notifier_service_proto_depIdxs = []int32{
 	6, // 0: argon.v1.Notifier.meta:type_name -> argon.v1.Meta
@@ -487,15 +499,16 @@ var file_argon_v1_notifier_service_proto_depIdxs = []int32{
 	1, // 2: argon.v1.Notifier.status:type_name -> argon.v1.NotifierStatus
 	3, // 3: argon.v1.NotifierStatus.open_incidents:type_name -> argon.v1.Incident
 	7, // 4: argon.v1.NotifierStatus.last_sent:type_name -> google.protobuf.Timestamp
-	8, // 5: argon.v1.NotifierSpec.delay:type_name -> google.protobuf.Duration
-	7, // 6: argon.v1.Incident.since:type_name -> google.protobuf.Timestamp
-	4, // 7: argon.v1.NotifierService.TestNotifier:input_type -> argon.v1.TestNotifierRequest
-	5, // 8: argon.v1.NotifierService.TestNotifier:output_type -> argon.v1.TestNotifierResponse
-	8, // [8:9] is the sub-list for method output_type
-	7, // [7:8] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	8, // 5: argon.v1.NotifierStatus.conditions:type_name -> argon.v1.Condition
+	9, // 6: argon.v1.NotifierSpec.delay:type_name -> google.protobuf.Duration
+	7, // 7: argon.v1.Incident.since:type_name -> google.protobuf.Timestamp
+	4, // 8: argon.v1.NotifierService.TestNotifier:input_type -> argon.v1.TestNotifierRequest
+	5, // 9: argon.v1.NotifierService.TestNotifier:output_type -> argon.v1.TestNotifierResponse
+	9, // [9:10] is the sub-list for method output_type
+	8, // [8:9] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_notifier_service_proto_init() }

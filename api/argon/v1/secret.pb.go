@@ -139,7 +139,8 @@ type SecretStatus struct {
 	// The names of the apps that use the secret.
 	Apps []string `protobuf:"bytes,3,rep,name=apps,proto3" json:"apps,omitempty"`
 	// The names of the machines that use the secret. They get a new value at their next start.
-	Machines      []string `protobuf:"bytes,4,rep,name=machines,proto3" json:"machines,omitempty"`
+	Machines      []string     `protobuf:"bytes,4,rep,name=machines,proto3" json:"machines,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,5,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -198,6 +199,13 @@ func (x *SecretStatus) GetApps() []string {
 func (x *SecretStatus) GetMachines() []string {
 	if x != nil {
 		return x.Machines
+	}
+	return nil
+}
+
+func (x *SecretStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -287,12 +295,15 @@ const file_argon_v1_secret_proto_rawDesc = "" +
 	"\n" +
 	"SecretSpec\x12\x1e\n" +
 	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01H\x00R\x05value\x88\x01\x01B\b\n" +
-	"\x06_value\"\x8a\x01\n" +
+	"\x06_value\"\xbf\x01\n" +
 	"\fSecretStatus\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
 	"\x04apps\x18\x03 \x03(\tR\x04apps\x12\x1a\n" +
-	"\bmachines\x18\x04 \x03(\tR\bmachines\"\x95\x01\n" +
+	"\bmachines\x18\x04 \x03(\tR\bmachines\x123\n" +
+	"\n" +
+	"conditions\x18\x05 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"\x95\x01\n" +
 	"\vSecretValue\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x15\n" +
@@ -321,18 +332,20 @@ var file_argon_v1_secret_proto_goTypes = []any{
 	(*SecretValue)(nil),           // 3: argon.v1.SecretValue
 	(*Meta)(nil),                  // 4: argon.v1.Meta
 	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(*Condition)(nil),             // 6: argon.v1.Condition
 }
 var file_argon_v1_secret_proto_depIdxs = []int32{
 	4, // 0: argon.v1.Secret.meta:type_name -> argon.v1.Meta
 	1, // 1: argon.v1.Secret.spec:type_name -> argon.v1.SecretSpec
 	2, // 2: argon.v1.Secret.status:type_name -> argon.v1.SecretStatus
 	5, // 3: argon.v1.SecretStatus.since:type_name -> google.protobuf.Timestamp
-	5, // 4: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	6, // 4: argon.v1.SecretStatus.conditions:type_name -> argon.v1.Condition
+	5, // 5: argon.v1.SecretValue.since:type_name -> google.protobuf.Timestamp
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_secret_proto_init() }

@@ -218,7 +218,8 @@ type ShareStatus struct {
 	// A one-line reason why the share is not in its desired state.
 	Problem string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
 	// Set only for a share in a Ceph store.
-	Subvolume     *Subvolume `protobuf:"bytes,10,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
+	Subvolume     *Subvolume   `protobuf:"bytes,10,opt,name=subvolume,proto3" json:"subvolume,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,11,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -319,6 +320,13 @@ func (x *ShareStatus) GetProblem() string {
 func (x *ShareStatus) GetSubvolume() *Subvolume {
 	if x != nil {
 		return x.Subvolume
+	}
+	return nil
+}
+
+func (x *ShareStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -741,7 +749,7 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\x05store\x18\x06 \x01(\tB\b\xa0\xb5\x18\x01\xa8\xb5\x18\x01R\x05store\x128\n" +
 	"\x0esnapshot_share\x18\a \x01(\tB\x11\x9a\xb5\x18\t\n" +
 	"\x05share\x10\x03\xb0\xb5\x18\x01R\rsnapshotShare\x12 \n" +
-	"\bsnapshot\x18\b \x01(\tB\x04\xb0\xb5\x18\x01R\bsnapshot\"\xe1\x02\n" +
+	"\bsnapshot\x18\b \x01(\tB\x04\xb0\xb5\x18\x01R\bsnapshot\"\x96\x03\n" +
 	"\vShareStatus\x122\n" +
 	"\vfile_server\x18\x01 \x01(\v2\x11.argon.v1.MachineR\n" +
 	"fileServer\x12\x16\n" +
@@ -754,7 +762,10 @@ const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\tsnapshots\x18\b \x03(\tR\tsnapshots\x12\x18\n" +
 	"\aproblem\x18\t \x01(\tR\aproblem\x121\n" +
 	"\tsubvolume\x18\n" +
-	" \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\"L\n" +
+	" \x01(\v2\x13.argon.v1.SubvolumeR\tsubvolume\x123\n" +
+	"\n" +
+	"conditions\x18\v \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"L\n" +
 	"\x1aCreateShareSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\"D\n" +
@@ -817,6 +828,7 @@ var file_argon_v1_share_service_proto_goTypes = []any{
 	(*Machine)(nil),                     // 13: argon.v1.Machine
 	(*ShareUsage)(nil),                  // 14: argon.v1.ShareUsage
 	(*Subvolume)(nil),                   // 15: argon.v1.Subvolume
+	(*Condition)(nil),                   // 16: argon.v1.Condition
 }
 var file_argon_v1_share_service_proto_depIdxs = []int32{
 	11, // 0: argon.v1.Share.meta:type_name -> argon.v1.Meta
@@ -826,20 +838,21 @@ var file_argon_v1_share_service_proto_depIdxs = []int32{
 	13, // 4: argon.v1.ShareStatus.file_server:type_name -> argon.v1.Machine
 	14, // 5: argon.v1.ShareStatus.usage:type_name -> argon.v1.ShareUsage
 	15, // 6: argon.v1.ShareStatus.subvolume:type_name -> argon.v1.Subvolume
-	0,  // 7: argon.v1.CreateShareSnapshotResponse.share:type_name -> argon.v1.Share
-	3,  // 8: argon.v1.ShareService.CreateShareSnapshot:input_type -> argon.v1.CreateShareSnapshotRequest
-	5,  // 9: argon.v1.ShareService.RemoveShareSnapshot:input_type -> argon.v1.RemoveShareSnapshotRequest
-	7,  // 10: argon.v1.ShareService.MountShare:input_type -> argon.v1.MountShareRequest
-	9,  // 11: argon.v1.ShareService.UnmountShare:input_type -> argon.v1.UnmountShareRequest
-	4,  // 12: argon.v1.ShareService.CreateShareSnapshot:output_type -> argon.v1.CreateShareSnapshotResponse
-	6,  // 13: argon.v1.ShareService.RemoveShareSnapshot:output_type -> argon.v1.RemoveShareSnapshotResponse
-	8,  // 14: argon.v1.ShareService.MountShare:output_type -> argon.v1.MountShareResponse
-	10, // 15: argon.v1.ShareService.UnmountShare:output_type -> argon.v1.UnmountShareResponse
-	12, // [12:16] is the sub-list for method output_type
-	8,  // [8:12] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	16, // 7: argon.v1.ShareStatus.conditions:type_name -> argon.v1.Condition
+	0,  // 8: argon.v1.CreateShareSnapshotResponse.share:type_name -> argon.v1.Share
+	3,  // 9: argon.v1.ShareService.CreateShareSnapshot:input_type -> argon.v1.CreateShareSnapshotRequest
+	5,  // 10: argon.v1.ShareService.RemoveShareSnapshot:input_type -> argon.v1.RemoveShareSnapshotRequest
+	7,  // 11: argon.v1.ShareService.MountShare:input_type -> argon.v1.MountShareRequest
+	9,  // 12: argon.v1.ShareService.UnmountShare:input_type -> argon.v1.UnmountShareRequest
+	4,  // 13: argon.v1.ShareService.CreateShareSnapshot:output_type -> argon.v1.CreateShareSnapshotResponse
+	6,  // 14: argon.v1.ShareService.RemoveShareSnapshot:output_type -> argon.v1.RemoveShareSnapshotResponse
+	8,  // 15: argon.v1.ShareService.MountShare:output_type -> argon.v1.MountShareResponse
+	10, // 16: argon.v1.ShareService.UnmountShare:output_type -> argon.v1.UnmountShareResponse
+	13, // [13:17] is the sub-list for method output_type
+	9,  // [9:13] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_share_service_proto_init() }

@@ -464,7 +464,7 @@ type RemoveSnapshotRequest struct {
 	// First flatten the volumes that are based on the snapshot. Until then, the snapshot is kept and
 	// marked as being removed.
 	Flatten bool `protobuf:"varint,4,opt,name=flatten,proto3" json:"flatten,omitempty"`
-	// See RemoveVolumeRequest. Removing any snapshot of a checkpoint destroys the checkpoint.
+	// See DeleteResourceRequest. Removing any snapshot of a checkpoint destroys the checkpoint.
 	AcceptedLosses []string `protobuf:"bytes,5,rep,name=accepted_losses,json=acceptedLosses,proto3" json:"accepted_losses,omitempty"`
 	AcceptLoss     bool     `protobuf:"varint,6,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields  protoimpl.UnknownFields

@@ -331,7 +331,8 @@ type StoreStatus struct {
 	// The unit that holds at most one copy in a deployed store: "host" or "zone".
 	FailureDomain string `protobuf:"bytes,15,opt,name=failure_domain,json=failureDomain,proto3" json:"failure_domain,omitempty"`
 	// For an external store: the sorted IP addresses of its daemons, as last observed.
-	DaemonAddresses []string `protobuf:"bytes,16,rep,name=daemon_addresses,json=daemonAddresses,proto3" json:"daemon_addresses,omitempty"`
+	DaemonAddresses []string     `protobuf:"bytes,16,rep,name=daemon_addresses,json=daemonAddresses,proto3" json:"daemon_addresses,omitempty"`
+	Conditions      []*Condition `protobuf:"bytes,17,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -474,6 +475,13 @@ func (x *StoreStatus) GetFailureDomain() string {
 func (x *StoreStatus) GetDaemonAddresses() []string {
 	if x != nil {
 		return x.DaemonAddresses
+	}
+	return nil
+}
+
+func (x *StoreStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -895,7 +903,7 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x01(\rB\x04\xa0\xb5\x18\x01R\breplicas\x124\n" +
 	"\bexternal\x18\x04 \x01(\v2\x18.argon.v1.CephConnectionR\bexternal\x12\x19\n" +
 	"\x03key\x18\x05 \x01(\tB\aе\x18\x01\x80\x01\x01R\x03key\x12\x1f\n" +
-	"\bnew_user\x18\x06 \x01(\tB\x04е\x18\x01R\anewUser\"\xde\x05\n" +
+	"\bnew_user\x18\x06 \x01(\tB\x04е\x18\x01R\anewUser\"\x93\x06\n" +
 	"\vStoreStatus\x12-\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x15.argon.v1.StoreHealthR\x06health\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
@@ -917,7 +925,10 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\x06shares\x18\r \x01(\rR\x06shares\x12I\n" +
 	"\fserver_names\x18\x0e \x03(\v2&.argon.v1.StoreStatus.ServerNamesEntryR\vserverNames\x12%\n" +
 	"\x0efailure_domain\x18\x0f \x01(\tR\rfailureDomain\x12)\n" +
-	"\x10daemon_addresses\x18\x10 \x03(\tR\x0fdaemonAddresses\x1a>\n" +
+	"\x10daemon_addresses\x18\x10 \x03(\tR\x0fdaemonAddresses\x123\n" +
+	"\n" +
+	"conditions\x18\x11 \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\x1a>\n" +
 	"\x10ServerNamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
@@ -1002,6 +1013,7 @@ var file_argon_v1_store_proto_goTypes = []any{
 	(*Meta)(nil),                  // 10: argon.v1.Meta
 	(VolumeStore)(0),              // 11: argon.v1.VolumeStore
 	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
+	(*Condition)(nil),             // 13: argon.v1.Condition
 }
 var file_argon_v1_store_proto_depIdxs = []int32{
 	10, // 0: argon.v1.Store.meta:type_name -> argon.v1.Meta
@@ -1014,14 +1026,15 @@ var file_argon_v1_store_proto_depIdxs = []int32{
 	5,  // 7: argon.v1.StoreStatus.ceph:type_name -> argon.v1.CephConnection
 	6,  // 8: argon.v1.StoreStatus.deployment:type_name -> argon.v1.CephDeployment
 	9,  // 9: argon.v1.StoreStatus.server_names:type_name -> argon.v1.StoreStatus.ServerNamesEntry
-	7,  // 10: argon.v1.CephDeployment.monitors:type_name -> argon.v1.CephMonitor
-	8,  // 11: argon.v1.CephDeployment.disks:type_name -> argon.v1.CephDisk
-	1,  // 12: argon.v1.CephDisk.phase:type_name -> argon.v1.CephDiskPhase
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	13, // 10: argon.v1.StoreStatus.conditions:type_name -> argon.v1.Condition
+	7,  // 11: argon.v1.CephDeployment.monitors:type_name -> argon.v1.CephMonitor
+	8,  // 12: argon.v1.CephDeployment.disks:type_name -> argon.v1.CephDisk
+	1,  // 13: argon.v1.CephDisk.phase:type_name -> argon.v1.CephDiskPhase
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_store_proto_init() }

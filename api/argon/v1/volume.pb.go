@@ -264,7 +264,7 @@ const (
 	VolumeStore_VOLUME_STORE_MIRROR VolumeStore = 1
 	// One file on one server. Its only replica never moves.
 	VolumeStore_VOLUME_STORE_LOCAL VolumeStore = 2
-	// An RBD image in the Ceph store that Volume.store_name names.
+	// An RBD image in the Ceph store that VolumeStatus.store names.
 	VolumeStore_VOLUME_STORE_CEPH VolumeStore = 3
 )
 
@@ -783,7 +783,8 @@ type VolumeStatus struct {
 	// The volume is copying the data that it still needs from its base.
 	Flattening bool `protobuf:"varint,29,opt,name=flattening,proto3" json:"flattening,omitempty"`
 	// The restore job that is filling the volume.
-	BackupJobId   string `protobuf:"bytes,30,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	BackupJobId   string       `protobuf:"bytes,30,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	Conditions    []*Condition `protobuf:"bytes,31,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1026,6 +1027,13 @@ func (x *VolumeStatus) GetBackupJobId() string {
 		return x.BackupJobId
 	}
 	return ""
+}
+
+func (x *VolumeStatus) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
 }
 
 // ByteRange is the half-open range [start, end).
@@ -2433,7 +2441,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\bsnapshot\x18\b \x01(\tB\x04\xb0\xb5\x18\x01R\bsnapshot\x12\x1a\n" +
 	"\x05trust\x18\t \x01(\bB\x04\xb0\xb5\x18\x01R\x05trust\x12'\n" +
 	"\fallow_damage\x18\n" +
-	" \x01(\bB\x04е\x18\x01R\vallowDamage\"\x82\t\n" +
+	" \x01(\bB\x04е\x18\x01R\vallowDamage\"\xb7\t\n" +
 	"\fVolumeStatus\x12.\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x16.argon.v1.VolumeHealthR\x06health\x12\x16\n" +
 	"\x06advice\x18\x02 \x01(\tR\x06advice\x12$\n" +
@@ -2475,7 +2483,10 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"flattening\x18\x1d \x01(\bR\n" +
 	"flattening\x12\"\n" +
-	"\rbackup_job_id\x18\x1e \x01(\tR\vbackupJobId\"3\n" +
+	"\rbackup_job_id\x18\x1e \x01(\tR\vbackupJobId\x123\n" +
+	"\n" +
+	"conditions\x18\x1f \x03(\v2\x13.argon.v1.ConditionR\n" +
+	"conditions\"3\n" +
 	"\tByteRange\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\"t\n" +
@@ -2713,7 +2724,8 @@ var file_argon_v1_volume_proto_goTypes = []any{
 	nil,                           // 28: argon.v1.Snapshot.LabelsEntry
 	(*Meta)(nil),                  // 29: argon.v1.Meta
 	(*Hint)(nil),                  // 30: argon.v1.Hint
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(*Condition)(nil),             // 31: argon.v1.Condition
+	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
 	29, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
@@ -2735,27 +2747,28 @@ var file_argon_v1_volume_proto_depIdxs = []int32{
 	14, // 16: argon.v1.VolumeStatus.restore:type_name -> argon.v1.VolumeRestore
 	12, // 17: argon.v1.VolumeStatus.lost_ranges:type_name -> argon.v1.ByteRange
 	4,  // 18: argon.v1.VolumeStatus.engine:type_name -> argon.v1.VolumeStore
-	13, // 19: argon.v1.VolumeRestore.blob:type_name -> argon.v1.BackupBlob
-	1,  // 20: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
-	27, // 21: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	5,  // 22: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	31, // 23: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	7,  // 24: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	31, // 25: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	28, // 26: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	6,  // 27: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
-	20, // 28: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
-	31, // 29: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	31, // 30: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	8,  // 31: argon.v1.PrimaryStatus.condition:type_name -> argon.v1.VolumeCondition
-	25, // 32: argon.v1.PrimaryStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	31, // 33: argon.v1.PrimaryStatus.updated:type_name -> google.protobuf.Timestamp
-	31, // 34: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	31, // 19: argon.v1.VolumeStatus.conditions:type_name -> argon.v1.Condition
+	13, // 20: argon.v1.VolumeRestore.blob:type_name -> argon.v1.BackupBlob
+	1,  // 21: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
+	27, // 22: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	5,  // 23: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	32, // 24: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	7,  // 25: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	32, // 26: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	28, // 27: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	6,  // 28: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
+	20, // 29: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
+	32, // 30: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	32, // 31: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	8,  // 32: argon.v1.PrimaryStatus.condition:type_name -> argon.v1.VolumeCondition
+	25, // 33: argon.v1.PrimaryStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	32, // 34: argon.v1.PrimaryStatus.updated:type_name -> google.protobuf.Timestamp
+	32, // 35: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }

@@ -18,8 +18,27 @@ import (
 
 // NewUpgradeCommand returns the "argon upgrade" command.
 func NewUpgradeCommand(sess *session.Session) *cobra.Command {
-	return command.Group("upgrade", "Plan a rolling upgrade of the cluster", "  argon upgrade check",
-		upgradeCheckCommand(sess))
+	return command.Group("upgrade", "Plan and finish a rolling upgrade of the cluster", "  argon upgrade check",
+		upgradeCheckCommand(sess), upgradeFinishCommand(sess))
+}
+
+func upgradeFinishCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:   "finish",
+		Short: "Migrate the catalog once all servers are upgraded",
+		Long: `Migrates the catalog to the schema of the new version, while workloads keep
+running. All servers must be up and run that version. If the schema changes, the
+servers can no longer return to the previous version.`,
+		Example: "  argon upgrade finish",
+		Args:    command.NoArgs,
+		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+			res, err := session.CallWithProgress(ctx, sess, "migrating the catalog", c.Cluster.FinishUpgrade, &argonv1.FinishUpgradeRequest{})
+			if err == nil {
+				fmt.Fprintf(sess.Out, "the catalog has schema version %d\n", res.GetSchemaVersion())
+			}
+			return err
+		}),
+	}
 }
 
 func upgradeCheckCommand(sess *session.Session) *cobra.Command {
@@ -50,6 +69,9 @@ command fails and prints the reasons.`,
 		}
 		if !res.GetReady() {
 			return errors.Join(err, errors.New("not ready to upgrade the next server: "+strings.Join(why, "; ")))
+		}
+		if res.GetUnfinished() {
+			fmt.Fprintln(sess.Err, "after the last server, run `argon upgrade finish`")
 		}
 		if *f == output.Table {
 			fmt.Fprintln(sess.Out, "ready to upgrade the next server")

@@ -3,6 +3,7 @@ package apiview
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -16,12 +17,38 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Machine returns the public form of a machine or an instance.
 func Machine(st *catalog.State, m *catalogv1.Machine) *argonv1.Machine {
-	return resource.Present(st, &argonv1.Machine{Status: machineStatus(st, m)}, m, MachineSpec(st, m))
+	out := resource.Present(st, &argonv1.Machine{Status: machineStatus(st, m)}, m, MachineSpec(st, m))
+	pending, failure := machineProgress(st, m, out.GetStatus())
+	schema.SetConditions(out, pending, failure)
+	return out
+}
+
+// machineProgress returns the arguments of schema.SetConditions. A change that needs a restart does not count.
+func machineProgress(st *catalog.State, m *catalogv1.Machine, s *argonv1.MachineStatus) (pending, failure string) {
+	state := strings.TrimSuffix(record.FormatEnum(s.GetState())+": "+s.GetReason(), ": ")
+	switch {
+	case !record.ToRun(m) && !record.Active(m):
+		return "", ""
+	case !record.ToRun(m):
+		return "stopping", ""
+	case s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && s.GetEpoch() >= s.GetAssignedEpoch():
+		return "", cmp.Or(s.GetReason(), state)
+	case !record.Started(m) || m.GetRun().GetPaused() != record.PausedByRequest(m):
+		return cmp.Or(state, "starting"), ""
+	case !placement.Alive(st, s.GetServerId()):
+		return "server " + s.GetServerName() + " is down", ""
+	case record.Leaving(m.GetAssignment()) || s.GetMigration() != nil:
+		return "migrating or restarting", ""
+	case s.GetUnhealthy():
+		return "unhealthy", ""
+	}
+	return strings.Join(s.GetPendingHotplug(), "; "), ""
 }
 
 // MachineSpec returns a copy of a machine's spec as clients write it, with IDs in its references.

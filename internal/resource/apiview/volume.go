@@ -3,6 +3,7 @@ package apiview
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -22,7 +23,20 @@ func Volume(st *catalog.State, v *catalogv1.Volume) *argonv1.Volume {
 	if id := v.GetCheckpointId(); id != "" {
 		out.Meta.ManagedBy = "checkpoint " + cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id)
 	}
+	schema.SetConditions(out, volumeProgress(v, out.GetStatus()), cmp.Or(v.GetMove().GetProblem(), v.GetRestore().GetProblem()))
 	return out
+}
+
+// volumeProgress says why a volume is not ready, or returns "".
+func volumeProgress(v *catalogv1.Volume, s *argonv1.VolumeStatus) string {
+	switch {
+	case s.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:
+		return strings.TrimSuffix(record.FormatEnum(s.GetHealth())+": "+s.GetAdvice(), ": ")
+	case record.Growing(v), v.GetMove() != nil, v.GetRestore() != nil, v.GetRollbackTo() != 0, s.GetFlattening(),
+		v.GetTemporaryFor() != nil:
+		return cmp.Or(strings.Join(s.GetActivity(), "; "), "being filled")
+	}
+	return ""
 }
 
 // VolumeSpec returns the spec that describes a volume once its resize and its move have finished.

@@ -8,6 +8,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -21,8 +22,43 @@ func (s Bootstrap) CheckUpgrade(ctx context.Context, _ *argonv1.CheckUpgradeRequ
 	reasons := upgradeBlockers(status)
 	return &argonv1.CheckUpgradeResponse{
 		Ready: len(reasons) == 0, Reasons: resource.Texts(reasons), Hints: resource.Actionable(reasons...),
-		Order: upgradeOrder(status),
+		Order: upgradeOrder(status), Unfinished: isOutdated(status.GetCluster()),
 	}, nil
+}
+
+func isOutdated(c *argonv1.Cluster) bool { return int(c.GetSchemaVersion()) < catalog.SchemaVersion }
+
+// FinishUpgrade raises the catalog's schema version, and waits until the leader has migrated the records.
+func (s Service) FinishUpgrade(ctx context.Context, _ *argonv1.FinishUpgradeRequest) (*argonv1.FinishUpgradeResponse, error) {
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if !isOutdated(st.Cluster) {
+			return nil
+		}
+		if err := checkAllUpgraded(st, st.Servers.Get(s.Env.ServerID)); err != nil {
+			return err
+		}
+		return txn.RaiseSchema(ctx)
+	})
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.Env.Await(ctx, func(st *catalog.State) bool { return st.Cluster.GetMigratingFrom() == 0 })
+	return &argonv1.FinishUpgradeResponse{SchemaVersion: uint32(catalog.SchemaVersion)}, err
+}
+
+// checkAllUpgraded returns an error if a server might run another version than the given one.
+func checkAllUpgraded(st *catalog.State, own *argonv1.Server) error {
+	for _, s := range resource.SortedRecords(&st.Servers) {
+		is := resource.Object{Kind: catalog.KindServer, Name: s.GetMeta().GetName()}
+		switch {
+		case !st.Leases.Has(s.GetMeta().GetId()):
+			return resource.Errorf(resource.ReasonServerDown, "%s is down, so its version is unknown: start it, or remove it", is)
+		case s.GetVersion() != own.GetVersion():
+			return resource.Errorf(resource.ReasonUnsuitable, "%s runs version %.80q, and server %s runs %q: upgrade all servers first",
+				is, s.GetVersion(), own.GetMeta().GetName(), own.GetVersion())
+		}
+	}
+	return nil
 }
 
 // upgradeBlockers returns the reasons not to restart another server now.

@@ -3,6 +3,7 @@ package images
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"google.golang.org/protobuf/proto"
 
@@ -40,10 +41,19 @@ func specOf(_ *catalog.State, i *catalogv1.Image) proto.Message {
 func View(st *catalog.State, i *catalogv1.Image) *argonv1.Image {
 	status := schema.Pick(&argonv1.ImageStatus{}, i)
 	status.Source = fetch.Redact(i.GetSource())
+	var copies uint32
 	for _, c := range i.GetCopies() {
+		if c.GetReady() {
+			copies++
+		}
 		status.Servers = append(status.Servers, resource.ServerName(st, c.GetServerId()))
 	}
-	return resource.Present(st, &argonv1.Image{Status: status}, i, specOf(st, i))
+	out, pending := resource.Present(st, &argonv1.Image{Status: status}, i, specOf(st, i)), ""
+	if wanted := out.GetSpec().GetReplicas(); copies < wanted {
+		pending = fmt.Sprintf("%d of %d copies", copies, wanted)
+	}
+	schema.SetConditions(out, pending, "")
+	return out
 }
 
 // setReplicas records an image's replica count. The controller adds and removes the copies.

@@ -12,6 +12,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
@@ -114,12 +116,12 @@ func each[T schema.Object](r *report, st *catalog.State, kind string, all *catal
 // checkSpec applies the rules that the schema declares, and those of the write path.
 func checkSpec(s subject, r schema.Object) {
 	if k, err := kinds.All().Named(s.kind); err == nil {
-		s.validate(standard.Validate(k, r))
+		s.validate(standard.Validate(k, proto.CloneOf(r)))
 	} else if spec := schema.Spec(r); spec != nil {
 		s.validate(fieldlimit.Check(spec))
 	}
 	for _, ref := range schema.References(r) {
-		s.needs(ref.Kind, ref.Name, ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP || s.st.Target(ref) != nil)
+		s.needs(ref.Kind, ref.Name, ref.ByKind() || ref.OnDelete == argonv1.OnDelete_ON_DELETE_KEEP || s.st.Target(ref) != nil)
 	}
 }
 

@@ -57,7 +57,6 @@ func checkMachine(s subject, m *catalogv1.Machine) {
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		s.ownedBy(catalog.KindApp, id, s.st.Apps.Has(id))
 	} else {
-		s.validate(machines.CheckStored(m))
 		checkWorkload(s, m)
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {

@@ -33,7 +33,12 @@ func rules(imported bool) standard.Kind {
 			keepSettings(w, old, m)
 			return rejectInstance(old)
 		},
-		Validate: func(m *catalogv1.Machine) error { return checkSpec(m.GetMeta().GetName(), m.GetSpec()) },
+		Validate: func(m *catalogv1.Machine) error {
+			if record.IsContainer(m) { // The rules of its app apply.
+				return nil
+			}
+			return checkSpec(m.GetMeta().GetName(), m.GetSpec())
+		},
 		Expand: func(ctx context.Context, w standard.Write, old, m *catalogv1.Machine) error {
 			if old == nil {
 				return planCreation(ctx, w, m, imported)

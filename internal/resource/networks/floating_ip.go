@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -218,6 +219,7 @@ func showFloatingIP(st *catalog.State, _ authz.Rights, a *catalogv1.FloatingIP, 
 		v.Server = server
 	}
 	out.Status = v
+	schema.SetConditions(out, v.GetProblem(), "")
 	return true
 }
 

@@ -8,9 +8,11 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
@@ -245,6 +247,7 @@ func showNetwork(st *catalog.State, _ authz.Rights, n *catalogv1.Network, out *a
 		out.Status.Warnings = []string{unencryptedWarning}
 	}
 	out.Status.Problems = append(out.Status.Problems, firewallProblems(st, n)...)
+	schema.SetConditions(out, strings.Join(out.GetStatus().GetProblems(), "; "), "")
 	return true
 }
 

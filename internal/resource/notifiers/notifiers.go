@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -72,6 +73,7 @@ func show(_ *catalog.State, _ authz.Rights, n *catalogv1.Notifier, out *argonv1.
 		Webhook:       redactedURL(n.GetSpec()),
 		OpenIncidents: n.GetOpenIncidents(), LastSent: n.GetLastSent(), Problem: n.GetProblem(),
 	}
+	schema.SetConditions(out, "", n.GetProblem())
 	return true
 }
 

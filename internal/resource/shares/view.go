@@ -5,10 +5,12 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
@@ -48,5 +50,11 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.Share {
 			v.FloatingIps = append(v.FloatingIps, ip.GetSpec().GetIps()...)
 		}
 	}
-	return resource.Present(st, &argonv1.Share{Status: v}, app, spec)
+	out := resource.Present(st, &argonv1.Share{Status: v}, app, spec)
+	pending := cmp.Or(v.GetProblem(), schema.Condition(apps.View(st, app), schema.Ready).GetMessage())
+	if cmp.Or(app.GetSubvolume().GetQuotaBytes(), catalog.Named(&st.Volumes, v.GetVolume()).GetSizeBytes()) < spec.GetSizeBytes() {
+		pending = cmp.Or(pending, "growing")
+	}
+	schema.SetConditions(out, pending, app.GetSubvolume().GetProblem())
+	return out
 }

@@ -56,13 +56,13 @@ type Rules[R, P schema.Object] struct {
 	// View returns the public form of a record, for a kind whose actions return it too. It precedes Show.
 	View func(*catalog.State, R) P
 	// Show adds the status to out, which has copies of the meta and the spec of r, and removes what the caller must not
-	// see. It reports whether the caller may see the resource at all.
+	// see. It reports whether the caller may see the resource at all. Without schema.SetConditions, the resource is ready.
 	Show func(st *catalog.State, caller authz.Rights, r R, out P) bool
 	// Inspect adds the part of the status that costs too much for a list.
 	Inspect func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
 	// Reveal adds the secret fields that Plan has stored outside the record.
 	Reveal func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
-	// Warn returns the warnings about a resource that has just been written.
+	// Warn says why a valid resource has no effect. The resource is then not ready, and a write returns the warnings.
 	Warn func(P) []string
 }
 
@@ -106,6 +106,9 @@ func (k Rules[R, P]) Resource(st *catalog.State, caller authz.Rights, r schema.O
 	}
 	if k.Show != nil && !k.Show(st, caller, r.(R), out.(P)) {
 		return nil
+	}
+	if schema.Condition(out, schema.Ready) == nil {
+		schema.SetConditions(out, strings.Join(k.warn(out), "; "), "")
 	}
 	return out
 }

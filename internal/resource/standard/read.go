@@ -105,26 +105,31 @@ func (s Service) list(
 	return res, err
 }
 
+// maxFilterValues limits the values of all fields in a filter, each of which is compared with every resource.
+const maxFilterValues = 32
+
 // parseFilter returns a function that reports whether a resource matches ListResourcesRequest.filter.
 func parseFilter(st *catalog.State, k Kind, filter map[string]string) (func(schema.Object) bool, error) {
-	wanted := map[string]bool{}
+	wanted, count := map[string][]string{}, 0
 	for path, values := range filter {
-		if _, err := schema.Words(schema.New(k.Name()), path); err != nil {
+		wanted[path] = strings.Split(values, ",")
+		if count += len(wanted[path]); count > maxFilterValues {
+			return nil, resource.Invalidf("invalid filter: too many values (limit %d)", maxFilterValues)
+		}
+		if _, err := schema.Matches(schema.New(k.Name()), path, wanted[path]...); err != nil {
 			return nil, resource.Invalidf("invalid filter: %w", err)
 		}
 		f, _ := schema.At(schema.New(k.Name()), path)
-		for value := range strings.SplitSeq(values, ",") {
+		for _, value := range wanted[path] {
 			kind := schema.RefersTo(f).GetKind()
 			if kind != "" && value != "" && strings.HasPrefix(path, "status.") && st.Lookup(kind, value) == nil {
 				return nil, resource.NotFound(kind, value)
 			}
-			wanted[path+"="+value] = true
 		}
 	}
 	return func(r schema.Object) bool {
-		for path := range filter {
-			words, _ := schema.Words(r, path)
-			if !slices.ContainsFunc(words, func(word string) bool { return wanted[path+"="+word] }) {
+		for path, values := range wanted {
+			if matches, _ := schema.Matches(r, path, values...); !matches {
 				return false
 			}
 		}

@@ -69,7 +69,17 @@ func View(st *catalog.State, s *catalogv1.Store) *argonv1.Store {
 	for _, disk := range s.GetDeployment().GetDisks() {
 		status.ServerNames[disk.GetServerId()] = resource.ServerName(st, disk.GetServerId())
 	}
-	return resource.Present(st, &argonv1.Store{Status: status}, s, specOf(st, s))
+	out := resource.Present(st, &argonv1.Store{Status: status}, s, specOf(st, s))
+	setConditions(out)
+	return out
+}
+
+func setConditions(s *argonv1.Store) {
+	pending := ""
+	if health := s.GetStatus().GetHealth(); health != argonv1.StoreHealth_STORE_HEALTH_HEALTHY {
+		pending = cmp.Or(s.GetStatus().GetDetail(), record.FormatEnum(health), "being created")
+	}
+	schema.SetConditions(s, pending, "")
 }
 
 // hideFromTenants reduces a store to what a tenant needs to choose one.
@@ -78,6 +88,7 @@ func hideFromTenants(_ *catalog.State, caller authz.Rights, s *catalogv1.Store, 
 		out.Meta = &argonv1.Meta{Id: s.GetMeta().GetId(), Name: s.GetMeta().GetName()}
 		out.Spec = &argonv1.StoreSpec{Type: s.GetType()}
 		out.Status = &argonv1.StoreStatus{Health: s.GetStatus().GetHealth(), IsDefault: out.GetStatus().GetIsDefault()}
+		setConditions(out)
 	}
 	return true
 }

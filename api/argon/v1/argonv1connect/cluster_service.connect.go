@@ -47,6 +47,9 @@ const (
 	ClusterServiceRenewCertificateProcedure = "/argon.v1.ClusterService/RenewCertificate"
 	// ClusterServiceRotateCaProcedure is the fully-qualified name of the ClusterService's RotateCa RPC.
 	ClusterServiceRotateCaProcedure = "/argon.v1.ClusterService/RotateCa"
+	// ClusterServiceFinishUpgradeProcedure is the fully-qualified name of the ClusterService's
+	// FinishUpgrade RPC.
+	ClusterServiceFinishUpgradeProcedure = "/argon.v1.ClusterService/FinishUpgrade"
 	// ClusterServiceStatusProcedure is the fully-qualified name of the ClusterService's Status RPC.
 	ClusterServiceStatusProcedure = "/argon.v1.ClusterService/Status"
 	// ClusterServiceCreateTokenProcedure is the fully-qualified name of the ClusterService's
@@ -123,6 +126,9 @@ type ClusterServiceClient interface {
 	// Starts a CA rotation. Both CAs are trusted until every server and client has a certificate from
 	// the new one.
 	RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error)
+	// Migrates the catalog to this server's schema version, and returns when all records have that version. All servers
+	// must be up and run the same version. Afterwards, a version with an older schema refuses to start.
+	FinishUpgrade(context.Context, *v1.FinishUpgradeRequest) (*v1.FinishUpgradeResponse, error)
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
 	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
@@ -212,6 +218,12 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+ClusterServiceRotateCaProcedure,
 			connect.WithSchema(clusterServiceMethods.ByName("RotateCa")),
+			connect.WithClientOptions(opts...),
+		),
+		finishUpgrade: connect.NewClient[v1.FinishUpgradeRequest, v1.FinishUpgradeResponse](
+			httpClient,
+			baseURL+ClusterServiceFinishUpgradeProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("FinishUpgrade")),
 			connect.WithClientOptions(opts...),
 		),
 		status: connect.NewClient[v1.StatusRequest, v1.StatusResponse](
@@ -350,6 +362,7 @@ type clusterServiceClient struct {
 	admit                  *connect.Client[v1.AdmitRequest, v1.AdmitResponse]
 	renewCertificate       *connect.Client[v1.RenewCertificateRequest, v1.RenewCertificateResponse]
 	rotateCa               *connect.Client[v1.RotateCaRequest, v1.RotateCaResponse]
+	finishUpgrade          *connect.Client[v1.FinishUpgradeRequest, v1.FinishUpgradeResponse]
 	status                 *connect.Client[v1.StatusRequest, v1.StatusResponse]
 	createToken            *connect.Client[v1.CreateTokenRequest, v1.CreateTokenResponse]
 	listTokens             *connect.Client[v1.ListTokensRequest, v1.ListTokensResponse]
@@ -412,6 +425,15 @@ func (c *clusterServiceClient) RenewCertificate(ctx context.Context, req *v1.Ren
 // RotateCa calls argon.v1.ClusterService.RotateCa.
 func (c *clusterServiceClient) RotateCa(ctx context.Context, req *v1.RotateCaRequest) (*v1.RotateCaResponse, error) {
 	response, err := c.rotateCa.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// FinishUpgrade calls argon.v1.ClusterService.FinishUpgrade.
+func (c *clusterServiceClient) FinishUpgrade(ctx context.Context, req *v1.FinishUpgradeRequest) (*v1.FinishUpgradeResponse, error) {
+	response, err := c.finishUpgrade.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -615,6 +637,9 @@ type ClusterServiceHandler interface {
 	// Starts a CA rotation. Both CAs are trusted until every server and client has a certificate from
 	// the new one.
 	RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error)
+	// Migrates the catalog to this server's schema version, and returns when all records have that version. All servers
+	// must be up and run the same version. Afterwards, a version with an older schema refuses to start.
+	FinishUpgrade(context.Context, *v1.FinishUpgradeRequest) (*v1.FinishUpgradeResponse, error)
 	Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error)
 	CreateToken(context.Context, *v1.CreateTokenRequest) (*v1.CreateTokenResponse, error)
 	ListTokens(context.Context, *v1.ListTokensRequest) (*v1.ListTokensResponse, error)
@@ -700,6 +725,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		ClusterServiceRotateCaProcedure,
 		svc.RotateCa,
 		connect.WithSchema(clusterServiceMethods.ByName("RotateCa")),
+		connect.WithHandlerOptions(opts...),
+	)
+	clusterServiceFinishUpgradeHandler := connect.NewUnaryHandlerSimple(
+		ClusterServiceFinishUpgradeProcedure,
+		svc.FinishUpgrade,
+		connect.WithSchema(clusterServiceMethods.ByName("FinishUpgrade")),
 		connect.WithHandlerOptions(opts...),
 	)
 	clusterServiceStatusHandler := connect.NewUnaryHandlerSimple(
@@ -840,6 +871,8 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceRenewCertificateHandler.ServeHTTP(w, r)
 		case ClusterServiceRotateCaProcedure:
 			clusterServiceRotateCaHandler.ServeHTTP(w, r)
+		case ClusterServiceFinishUpgradeProcedure:
+			clusterServiceFinishUpgradeHandler.ServeHTTP(w, r)
 		case ClusterServiceStatusProcedure:
 			clusterServiceStatusHandler.ServeHTTP(w, r)
 		case ClusterServiceCreateTokenProcedure:
@@ -909,6 +942,10 @@ func (UnimplementedClusterServiceHandler) RenewCertificate(context.Context, *v1.
 
 func (UnimplementedClusterServiceHandler) RotateCa(context.Context, *v1.RotateCaRequest) (*v1.RotateCaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.RotateCa is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) FinishUpgrade(context.Context, *v1.FinishUpgradeRequest) (*v1.FinishUpgradeResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ClusterService.FinishUpgrade is not implemented"))
 }
 
 func (UnimplementedClusterServiceHandler) Status(context.Context, *v1.StatusRequest) (*v1.StatusResponse, error) {

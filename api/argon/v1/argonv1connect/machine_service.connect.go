@@ -157,7 +157,7 @@ type MachineServiceClient interface {
 	// first, unless an existing image came from that URL. An imported image is kept even if the
 	// machine cannot be created.
 	CreateMachineFromUrl(context.Context, *v1.CreateMachineFromUrlRequest) (*connect.ServerStreamForClient[v1.CreateMachineFromUrlResponse], error)
-	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
+	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateResource or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
 	ConvertMachineDefinition(context.Context, *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error)
 	// Reports for each server whether a machine can be live-migrated to it.
@@ -588,7 +588,7 @@ type MachineServiceHandler interface {
 	// first, unless an existing image came from that URL. An imported image is kept even if the
 	// machine cannot be created.
 	CreateMachineFromUrl(context.Context, *v1.CreateMachineFromUrlRequest, *connect.ServerStream[v1.CreateMachineFromUrlResponse]) error
-	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateMachine or
+	// Converts a Proxmox VE, libvirt or Incus machine definition to a spec for CreateResource or
 	// ImportMachine. It changes nothing, and never opens a path or URL that the definition names.
 	ConvertMachineDefinition(context.Context, *v1.ConvertMachineDefinitionRequest) (*v1.ConvertMachineDefinitionResponse, error)
 	// Reports for each server whether a machine can be live-migrated to it.

@@ -97,7 +97,7 @@ type PeerServiceClient interface {
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
 	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
-	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
+	// Checks whether PV GRUB can boot an image that this server stores. A machine's creation calls this
 	// method when it runs on a server that has no copy of the image.
 	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 	// Stores the samples of the calling server and its workloads.
@@ -395,7 +395,7 @@ type PeerServiceHandler interface {
 	// the catalog cannot decide this itself, so it calls this method on a voter before it serves
 	// FetchImage.
 	CheckImageAccess(context.Context, *v1.CheckImageAccessRequest) (*v1.CheckImageAccessResponse, error)
-	// Checks whether PV GRUB can boot an image that this server stores. CreateMachine calls this
+	// Checks whether PV GRUB can boot an image that this server stores. A machine's creation calls this
 	// method when it runs on a server that has no copy of the image.
 	CheckXenBoot(context.Context, *v1.CheckXenBootRequest) (*v1.CheckXenBootResponse, error)
 	// Stores the samples of the calling server and its workloads.

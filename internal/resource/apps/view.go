@@ -1,0 +1,100 @@
+package apps
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/quarantine"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+)
+
+// View returns the public form of an app.
+func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
+	id := app.GetSpec().GetTemplate().GetContainer().GetImageId()
+	v := resource.Present(st, &argonv1.App{Status: schema.Pick(&argonv1.AppStatus{}, proto.CloneOf(app))}, app, app.GetSpec())
+	for _, r := range v.GetStatus().GetHistory() {
+		schema.RewriteReferences(r, st.TargetName)
+	}
+	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), app.GetProblem(), crashLoop(st, app))
+	v.Status.Image = cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")
+	if record.IsShare(app) {
+		v.Status.Image, v.Meta.ManagedBy = "(share)", "share "+app.GetMeta().GetName()
+	} else if record.ServerMount(app.GetSpec().GetTemplate()) != nil {
+		v.Status.Image, v.Meta.ManagedBy = "(mount)", "a server's mount of a share"
+	}
+	c := app.GetSpec().GetTemplate().GetContainer()
+	v.Status.UsesImageHealthCheck = !appplan.HasProbe(c.GetHealth()) && appplan.HealthCheck(st, c, app.GetSpec().GetJob() != nil) != nil
+	if record.FormatEnum(app.GetDesired()) == "running" {
+		v.Status.DesiredInstances = uint32(len(appplan.Slots(st, app)))
+	}
+	instances := slices.SortedFunc(st.InstancesOf(app.GetMeta().GetId()), func(a, b *catalogv1.Machine) int {
+		return cmp.Compare(a.GetInstanceOf().GetNumber(), b.GetInstanceOf().GetNumber())
+	})
+	for _, m := range instances {
+		v.Status.Instances = append(v.Status.Instances, apiview.Machine(st, m))
+		if record.Healthy(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
+			v.Status.Healthy++
+		}
+		if app.GetSpec().GetJob() == nil {
+			continue
+		}
+		switch appplan.TaskState(app, m) {
+		case appplan.TaskDone:
+			v.Status.Done++
+		case appplan.TaskFailed:
+			v.Status.Failed++
+		}
+	}
+	if next, err := appplan.Due(app); err == nil && app.GetSpec().GetJob().GetSchedule() != "" {
+		v.Status.NextRun = timestamppb.New(next)
+	}
+	pending, failure := progress(v)
+	schema.SetConditions(v, pending, failure)
+	return v
+}
+
+// crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".
+func crashLoop(st *catalog.State, app *catalogv1.App) string {
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		if s := m.GetStatus(); record.ToRun(m) && appplan.InCrashLoop(m) && s.GetReason() == "" {
+			return fmt.Sprintf("instance %d is in a crash loop: %s", m.GetInstanceOf().GetNumber(), s.GetLastFailure())
+		}
+	}
+	return ""
+}
+
+// progress returns the arguments of schema.SetConditions. A job is ready when it has completed or awaits its schedule.
+func progress(app *argonv1.App) (pending, failure string) {
+	s, job := app.GetStatus(), app.GetSpec().GetJob()
+	placed := func(m *argonv1.Machine) bool { return m.GetStatus().GetAssignedServerId() != "" }
+	switch {
+	case s.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
+		if slices.ContainsFunc(s.GetInstances(), placed) {
+			return "stopping", ""
+		}
+	case job != nil && s.GetRunEnded() == nil && (job.GetSchedule() == "" || s.GetRun() > 0):
+		return cmp.Or(appplan.Blocker(s), fmt.Sprintf("%d of %d tasks done", s.GetDone(), s.GetDesiredInstances())), ""
+	case job != nil && s.GetFailed() > 0:
+		return "", fmt.Sprintf("%d of %d tasks failed", s.GetFailed(), s.GetDesiredInstances())
+	case job != nil:
+	case s.GetUpdatePaused(), s.GetFailedUpdate().GetRolledBack():
+		return "", "update failed: " + cmp.Or(s.GetFailedUpdate().GetReason(), s.GetProblem())
+	case s.GetHealthy() != s.GetDesiredInstances() || len(s.GetInstances()) != int(s.GetDesiredInstances()):
+		return cmp.Or(appplan.Blocker(s), fmt.Sprintf("%d of %d instances healthy", s.GetHealthy(), s.GetDesiredInstances())), ""
+	case s.GetUpdating():
+		return cmp.Or(appplan.Blocker(s), "updating"), ""
+	}
+	return "", ""
+}

@@ -1,0 +1,32 @@
+package apps
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/prototext"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+func TestProgress(t *testing.T) {
+	const one = "desired:DESIRED_STATE_RUNNING desired_instances:1 instances{}"
+	for _, c := range []struct{ spec, status, pending, failure string }{
+		{"", one + " healthy:1", "", ""},
+		{"", one, "0 of 1 instances healthy", ""},
+		{"", one + " healthy:1 updating:true", "updating", ""},
+		{"", one + ` healthy:1 failed_update{rolled_back:true reason:"crash"}`, "", "update failed: crash"},
+		{"", `instances{status{assigned_server_id:"A"}}`, "stopping", ""},
+		{"job{}", one, "0 of 1 tasks done", ""},
+		{"job{}", one + " run:1 run_ended{} failed:1", "", "1 of 1 tasks failed"},
+		{`job{schedule:"@daily"}`, one, "", ""},
+	} {
+		app := &argonv1.App{}
+		if err := prototext.Unmarshal(fmt.Appendf(nil, "spec{%s} status{%s}", c.spec, c.status), app); err != nil {
+			t.Fatal(err)
+		}
+		if pending, failure := progress(app); pending != c.pending || failure != c.failure {
+			t.Errorf("%v: got %q and %q, want %q and %q", app, pending, failure, c.pending, c.failure)
+		}
+	}
+}
