@@ -188,7 +188,7 @@ func (x *Meta) GetManagedBy() string {
 // Condition is one aspect of a resource's status. Every kind has these types:
 //
 //   - "ready": the resource has reached the state that its spec asks for. A stopped workload can be ready. A kind
-//     that no server reports on, such as a user or a firewall rule, is ready once it is stored.
+//     that no server reports on, such as a user, is ready once it is stored.
 //   - "failed": the last attempt to reach that state has failed, so that waiting may not help.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
