@@ -54,6 +54,11 @@ func IsInputOnly(f protoreflect.FieldDescriptor) bool {
 	return proto.GetExtension(f.Options(), argonv1.E_InputOnly).(bool)
 }
 
+// HostAccess returns the grant that the members of a project need to set a field, or 0.
+func HostAccess(f protoreflect.FieldDescriptor) argonv1.HostAccess {
+	return proto.GetExtension(f.Options(), argonv1.E_NeedsHostAccess).(argonv1.HostAccess)
+}
+
 // RefersTo returns the declaration of a reference, or nil for another field.
 func RefersTo(f protoreflect.FieldDescriptor) *argonv1.Reference {
 	return proto.GetExtension(f.Options(), argonv1.E_RefersTo).(*argonv1.Reference)
@@ -118,7 +123,7 @@ func (f Field) SecretTarget() Field {
 	return Field{f.ContainingMessage().Fields().ByTextName(name), strings.TrimSuffix(f.Path, f.TextName()) + name, f.parents}
 }
 
-// Text returns the value of a string field in r.
+// Text returns the value of a scalar field in r.
 func (f Field) Text(r Object) string { return f.in(r).Get(f.FieldDescriptor).String() }
 
 // SetText sets a string field. r must have the message that contains the field.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -124,6 +125,12 @@ func Matches(m proto.Message, path string, values ...string) (bool, error) {
 		var err error
 		if values, err = enumNumbers(f.Enum().Values(), values); err != nil {
 			return false, fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	for _, value := range values {
+		isNumber := f.Kind() != protoreflect.StringKind && f.Kind() != protoreflect.BoolKind
+		if _, err := strconv.ParseFloat(value, 64); isNumber && err != nil {
+			return false, fmt.Errorf("%s: invalid value %.40q (want a number without a unit)", path, value)
 		}
 	}
 	if !f.IsList() {

@@ -146,7 +146,7 @@ func (d *Document) Replacement(old schema.Object) (*argonv1.UpdateResourceReques
 	if schema.KindOf(d.Request) != schema.KindOf(old) || d.directives.External {
 		return nil, fmt.Errorf("%s: the document must define a %s", d.Where, schema.Noun(schema.KindOf(old)))
 	}
-	r, mask := proto.CloneOf(d.Request), &fieldmaskpb.FieldMask{Paths: schema.Writable()}
+	r, mask := proto.CloneOf(d.Request), &fieldmaskpb.FieldMask{Paths: editedPaths(old, d.Request)}
 	meta, was := r.GetMeta(), old.GetMeta()
 	meta.Id, meta.Name, meta.Revision = was.GetId(), was.GetName(), was.GetRevision()
 	for _, f := range schema.Fields(r, schema.IsSecret) {
@@ -155,6 +155,20 @@ func (d *Document) Replacement(old schema.Object) (*argonv1.UpdateResourceReques
 		}
 	}
 	return &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask, NewName: d.Name}, nil
+}
+
+// editedPaths omits the unchanged fields of a spec. A revision does not cover those that other records store, such as
+// the replica count of a machine's disk.
+func editedPaths(old, r schema.Object) []string {
+	paths := slices.DeleteFunc(schema.Writable(), func(path string) bool { return path == schema.SpecPath })
+	spec := schema.Spec(r).ProtoReflect()
+	for i := range spec.Descriptor().Fields().Len() {
+		f := spec.Descriptor().Fields().Get(i)
+		if path := schema.SpecPath + "." + f.TextName(); !schema.EqualAt(old, r, path) && (spec.Has(f) || !schema.IsComputed(f)) {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // siblingsOf returns the part of d.present for the message that contains a field, or nil.

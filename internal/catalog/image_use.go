@@ -31,3 +31,8 @@ func (st *State) ImageReferenced(id string) bool {
 	}
 	return false
 }
+
+// IsGarbage reports whether an image was imported automatically, and is now neither used nor protected.
+func (s *State) IsGarbage(i *catalogv1.Image) bool {
+	return i.GetAutomatic() && !i.GetMeta().GetDeletionProtection() && !s.ImageReferenced(i.GetMeta().GetId())
+}

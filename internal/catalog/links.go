@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -26,8 +27,6 @@ func toLast(serverID string) string              { return "last/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
-func toSecret(project, name string) string       { return "secret/" + project + "/" + name }
-func toShare(project, name string) string        { return "share/" + project + "/" + name }
 func toStore(name string) string                 { return "store/" + name }
 func toBoundServer(serverID string) string       { return "only/" + serverID }
 func toMembers(networkID string) string          { return "members/" + networkID } // machines only
@@ -155,7 +154,6 @@ func machineLinks(m *catalogv1.Machine) []string {
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		links = append(links, toApp(id), toBoundServer(m.GetInstanceOf().GetServerId()))
 	}
-	links = slices.Concat(links, usedLinks(m.GetMeta().GetProject(), m.GetSpec()))
 	if id := m.GetAssignment().GetMove().GetFromServerId(); id != "" {
 		links = append(links, toOrigin(id))
 	}
@@ -222,7 +220,7 @@ func appLinks(app *catalogv1.App) []string {
 	if app.GetSpec().GetEverywhere() {
 		links = append(links, everywhere)
 	}
-	return slices.Concat(links, usedLinks(app.GetMeta().GetProject(), app.GetSpec().GetTemplate()))
+	return links
 }
 
 func nameLink(meta *argonv1.Meta) string { return toName(meta.GetProject(), meta.GetName()) }
@@ -232,18 +230,6 @@ func nameLink(meta *argonv1.Meta) string { return toName(meta.GetProject(), meta
 func nameLinks[T record.Named](r T) []string { return []string{toName("", r.GetMeta().GetName())} }
 
 func secretLinks(s *catalogv1.Secret) []string { return []string{nameLink(s.GetMeta())} }
-
-// usedLinks returns one index key for each distinct secret and share that a workload uses.
-func usedLinks(project string, s *argonv1.MachineSpec) (links []string) {
-	for _, use := range s.GetContainer().GetSecrets() {
-		links = append(links, toSecret(project, use.GetName()))
-	}
-	for _, use := range s.GetShares() {
-		links = append(links, toShare(project, use.GetName()))
-	}
-	slices.Sort(links)
-	return slices.Compact(links)
-}
 
 func storeLinks(s *catalogv1.Store) []string { return []string{anyStore, nameLink(s.GetMeta())} }
 
@@ -303,12 +289,12 @@ func (st *State) AppsFrom(imageID string) iter.Seq[*catalogv1.App] {
 
 // AppsWith yields the apps that use the named secret.
 func (st *State) AppsWith(secret string) iter.Seq[*catalogv1.App] {
-	return st.Apps.Linked(toSecret(st.project, secret))
+	return st.Apps.Linked(toReferenced(st.project, schema.Reference{Kind: KindSecret, Name: secret}))
 }
 
 // MachinesWith yields the machines and app instances that use the named secret.
 func (st *State) MachinesWith(secret string) iter.Seq[*catalogv1.Machine] {
-	return st.Machines.Linked(toSecret(st.project, secret))
+	return st.Machines.Linked(toReferenced(st.project, schema.Reference{Kind: KindSecret, Name: secret}))
 }
 
 // AppsEverywhere yields the apps that run one instance on every server.
@@ -402,7 +388,7 @@ func (st *State) MachinesAt(port uint32) iter.Seq[*catalogv1.Machine] {
 
 // MachinesSharing yields the machines and app instances that have access to the named share.
 func (st *State) MachinesSharing(name string) iter.Seq[*catalogv1.Machine] {
-	return st.Machines.Linked(toShare(st.project, name))
+	return st.Machines.Linked(toReferenced(st.project, schema.Reference{Kind: KindShare, Name: name}))
 }
 
 // SharesIn yields the shares in the named store. It does not cover the built-in stores.
@@ -412,7 +398,7 @@ func (st *State) SharesIn(store string) iter.Seq[*catalogv1.App] {
 
 // AppsSharing yields the apps that mount the named share.
 func (st *State) AppsSharing(name string) iter.Seq[*catalogv1.App] {
-	return st.Apps.Linked(toShare(st.project, name))
+	return st.Apps.Linked(toReferenced(st.project, schema.Reference{Kind: KindShare, Name: name}))
 }
 
 // MachinesPublished yields the machines that have published ports.

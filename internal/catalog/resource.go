@@ -70,7 +70,7 @@ func (st *State) Target(ref schema.Reference) schema.Object {
 	if ref.ByID {
 		return st.Resolve(ref.Kind, ref.Name)
 	}
-	return st.Lookup(ref.Kind, ref.Name)
+	return st.Lookup(StoredAs(ref.Kind), ref.Name)
 }
 
 // TargetName returns the name that users know for a stored reference. If the target is gone, it returns ref.Name.
@@ -119,6 +119,24 @@ func (st *State) Referrers(kind string, target *argonv1.Meta) iter.Seq2[string, 
 			}
 		}
 	}
+}
+
+// KnownAs returns the kind and the qualified name of the resource that users know for a record. For example, an
+// instance is part of an app, and a file server is part of a share.
+func (st *State) KnownAs(r schema.Object) (kind, name string) {
+	switch r := r.(type) {
+	case *catalogv1.Machine:
+		if app := st.Apps.Get(r.GetInstanceOf().GetAppId()); app != nil {
+			return st.KnownAs(app)
+		}
+	case *catalogv1.App:
+		at := record.ServerMount(r.GetSpec().GetTemplate())
+		if server := st.Servers.Get(at.GetServerId()); server != nil {
+			return KindServer, server.GetMeta().GetName() + " at " + at.GetPath()
+		}
+		return record.AppNoun(r), record.QualifiedName(r)
+	}
+	return kindOfRecord(r).name(), record.QualifiedName(r)
 }
 
 // scan yields the records whose index keys have a prefix, starting at prefix+from.

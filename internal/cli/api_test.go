@@ -336,7 +336,7 @@ func TestServersErrorIsOneLine(t *testing.T) {
 	if r.code != 1 || r.err != "argon: volume db: in use by machine web: stop it first\n" || r.out != "volume a removed\nvolume c removed\n" {
 		t.Errorf("got %+v", r)
 	}
-	if r := runArgon(dir, "", "volume", "trust", "a", "--yes"); r.code != 1 || !strings.Contains(r.err, "runs an older version") {
+	if r := runArgon(dir, "", "volume", "trust", "a"); r.code != 1 || !strings.Contains(r.err, "runs an older version") {
 		t.Errorf("got %+v", r)
 	}
 }

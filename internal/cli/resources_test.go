@@ -2,17 +2,20 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // expect runs a command, and checks its exit status and that its output contains want.
@@ -295,7 +298,8 @@ func TestApplySeparatesErrors(t *testing.T) {
 func TestWait(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
-	a.argon("", "machine", "create", "m", "--image", "debian")
+	a.argon("", "machine", "create", "m", "--image", "debian", "--no-wait")
+	a.expect("", "wait machine m --for spec.memoryBytes=1GiB", 2, "without a unit")
 	a.expect("", "wait machine m --timeout 2s", 1, "timed out waiting for machine m: pending")
 	a.expect("", "wait machine m --for status.state=pending", 0, "pending")
 	a.expect("", "wait machine m --for status.state=up", 2, "invalid value")
@@ -316,4 +320,43 @@ func TestWait(t *testing.T) {
 	a.expect("", "wait machine m", 1, "machine m: no firmware")
 	report(argonv1.MachineState_MACHINE_STATE_RUNNING, "")
 	a.expect("", "wait machine m", 0, "ready")
+}
+
+func TestApplyChangesSecretAndItsApp(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	const files = `{kind: secret, name: pw, value: %s}
+---
+{kind: app, name: a, spec: {instances: %d, template: {container: {imageId: app, secrets: [{name: pw}]}}}}`
+	a.expect(fmt.Sprintf(files, "b25l", 1), "apply -f - --no-wait", 0, "created")
+	a.expect(fmt.Sprintf(files, "dHdv", 2), "apply -f - --no-wait", 0, "instances")
+	a.expect("", "secret rm pw", 1, "secret pw is used by app a,")
+}
+
+// An update that repeats what the client has read must not undo or redo anything.
+func TestUpdateFromEarlierRead(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect("", "machine create m --image debian --cdrom cd --stopped --replicas 1", 0, "")
+	service, ctx := a.client.Resources, t.Context()
+	get := func() *argonv1.Resource {
+		res, err := service.GetResource(ctx, &argonv1.GetResourceRequest{Kind: "machine", Name: "m"})
+		a.must(err)
+		return res.GetResource()
+	}
+	update := func(r *argonv1.Resource) error {
+		_, err := service.UpdateResource(ctx, &argonv1.UpdateResourceRequest{Resource: r})
+		return err
+	}
+	stale := get()
+	if a.must(update(stale)); !proto.Equal(get(), stale) {
+		t.Errorf("an update with the current values changed %v to %v", stale, get())
+	}
+	a.expect("", "volume set m --replicas 2", 0, "")
+	if err := update(stale); client.DetailOf(err).GetReason() != resource.ReasonConflict {
+		t.Errorf("update with an outdated replica count: got %v, want a conflict", err)
+	}
+	fresh := get()
+	fresh.GetMachine().Spec.Replicas = 1
+	a.must(update(fresh))
 }

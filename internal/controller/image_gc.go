@@ -23,7 +23,7 @@ func (p *Planner) collectImage(i *catalogv1.Image) bool {
 		return false
 	}
 	name, expiry := i.GetMeta().GetName(), i.GetUnusedSince().AsTime().Add(imageRetention)
-	switch unused := !p.st.ImageReferenced(i.GetMeta().GetId()); {
+	switch unused := p.st.IsGarbage(i); {
 	case unused != (i.GetUnusedSince() != nil):
 		next := proto.CloneOf(i)
 		if next.UnusedSince = nil; unused {

@@ -5,8 +5,6 @@ import (
 	"iter"
 	"slices"
 
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -18,11 +16,6 @@ func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
 	var none R
 	r := catalog.Named(records, name)
 	return r, r != none
-}
-
-// IsKnownEnum reports whether this binary knows the enum value.
-func IsKnownEnum(e protoreflect.Enum) bool {
-	return e.Descriptor().Values().ByNumber(e.Number()) != nil
 }
 
 // namedRecord is a record of any kind that has a name.

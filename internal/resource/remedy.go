@@ -38,7 +38,6 @@ const (
 	ActionCancelMigration      = argonv1.RemedyAction_REMEDY_ACTION_CANCEL_MIGRATION
 	ActionInsertMedium         = argonv1.RemedyAction_REMEDY_ACTION_INSERT_MEDIUM
 	ActionDetachVolume         = argonv1.RemedyAction_REMEDY_ACTION_DETACH_VOLUME
-	ActionLeaveNetwork         = argonv1.RemedyAction_REMEDY_ACTION_LEAVE_NETWORK
 	ActionChangeAddress        = argonv1.RemedyAction_REMEDY_ACTION_CHANGE_ADDRESS
 	ActionScale                = argonv1.RemedyAction_REMEDY_ACTION_SCALE
 	ActionAllowMessaging       = argonv1.RemedyAction_REMEDY_ACTION_ALLOW_MESSAGING

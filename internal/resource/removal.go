@@ -27,13 +27,6 @@ func CheckUnprotected(kind string, meta *argonv1.Meta) error {
 	return Errorf(ReasonProtected, "%s has deletion protection: turn the protection off first", Object{kind, meta.GetName()})
 }
 
-// SetProtection changes a record's deletion protection, unless protect is nil.
-func SetProtection(meta *argonv1.Meta, protect *bool) {
-	if protect != nil {
-		meta.DeletionProtection = *protect
-	}
-}
-
 // removalRequest is a request in which the caller can confirm that data may be destroyed.
 type removalRequest interface {
 	GetAcceptLoss() bool

@@ -434,6 +434,7 @@ func TestResumeRestoresLimitsAndUUID(t *testing.T) {
 	w := checkpointed(t)
 	w.machine(func(m *catalogv1.Machine) {
 		m.Spec.MaxCpus, m.Spec.SystemUuid = 7, "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"
+		m.Spec.Cpus, m.Spec.Limits = 7, &argonv1.Limits{CpuPercent: 700}
 	})
 	w.must(w.resumeFrom("then", ""))
 	m, err := w.store.Machines.ByName(t.Context(), "web")

@@ -25,88 +25,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// HostAccess is a feature that weakens the isolation between a workload and its server.
-type HostAccess int32
-
-const (
-	HostAccess_HOST_ACCESS_UNSPECIFIED HostAccess = 0
-	// Machines that run without hardware virtualization. QEMU does not treat TCG as a security
-	// boundary.
-	HostAccess_HOST_ACCESS_EMULATION HostAccess = 1
-	// Containers with extra Linux capabilities.
-	HostAccess_HOST_ACCESS_CAPABILITIES HostAccess = 2
-	// Apps that mount shares. Their containers run without a user namespace.
-	HostAccess_HOST_ACCESS_SHARE_MOUNTS HostAccess = 3
-	// Direct kernel boot on Xen, whose tools parse the kernel as root.
-	HostAccess_HOST_ACCESS_XEN_KERNELS HostAccess = 4
-	// Published ports below 1024.
-	HostAccess_HOST_ACCESS_LOW_PORTS HostAccess = 5
-	// Machines that are pinned to host CPUs.
-	HostAccess_HOST_ACCESS_CPU_PINNING HostAccess = 6
-	// Machines that use the servers' reserved huge pages.
-	HostAccess_HOST_ACCESS_HUGE_PAGES HostAccess = 7
-	// NICs that can impersonate other hosts: without anti-spoofing, with allowed subnets, with VLAN
-	// trunks, or with allowed addresses in a bridged network.
-	HostAccess_HOST_ACCESS_SPOOFING HostAccess = 8
-	// Machines that can run their own hypervisor, which exposes much more of KVM to the guest.
-	HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION HostAccess = 9
-)
-
-// Enum value maps for HostAccess.
-var (
-	HostAccess_name = map[int32]string{
-		0: "HOST_ACCESS_UNSPECIFIED",
-		1: "HOST_ACCESS_EMULATION",
-		2: "HOST_ACCESS_CAPABILITIES",
-		3: "HOST_ACCESS_SHARE_MOUNTS",
-		4: "HOST_ACCESS_XEN_KERNELS",
-		5: "HOST_ACCESS_LOW_PORTS",
-		6: "HOST_ACCESS_CPU_PINNING",
-		7: "HOST_ACCESS_HUGE_PAGES",
-		8: "HOST_ACCESS_SPOOFING",
-		9: "HOST_ACCESS_NESTED_VIRTUALIZATION",
-	}
-	HostAccess_value = map[string]int32{
-		"HOST_ACCESS_UNSPECIFIED":           0,
-		"HOST_ACCESS_EMULATION":             1,
-		"HOST_ACCESS_CAPABILITIES":          2,
-		"HOST_ACCESS_SHARE_MOUNTS":          3,
-		"HOST_ACCESS_XEN_KERNELS":           4,
-		"HOST_ACCESS_LOW_PORTS":             5,
-		"HOST_ACCESS_CPU_PINNING":           6,
-		"HOST_ACCESS_HUGE_PAGES":            7,
-		"HOST_ACCESS_SPOOFING":              8,
-		"HOST_ACCESS_NESTED_VIRTUALIZATION": 9,
-	}
-)
-
-func (x HostAccess) Enum() *HostAccess {
-	p := new(HostAccess)
-	*p = x
-	return p
-}
-
-func (x HostAccess) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (HostAccess) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_access_proto_enumTypes[0].Descriptor()
-}
-
-func (HostAccess) Type() protoreflect.EnumType {
-	return &file_argon_v1_access_proto_enumTypes[0]
-}
-
-func (x HostAccess) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use HostAccess.Descriptor instead.
-func (HostAccess) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{0}
-}
-
 type CredentialType int32
 
 const (
@@ -143,11 +61,11 @@ func (x CredentialType) String() string {
 }
 
 func (CredentialType) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_access_proto_enumTypes[1].Descriptor()
+	return file_argon_v1_access_proto_enumTypes[0].Descriptor()
 }
 
 func (CredentialType) Type() protoreflect.EnumType {
-	return &file_argon_v1_access_proto_enumTypes[1]
+	return &file_argon_v1_access_proto_enumTypes[0]
 }
 
 func (x CredentialType) Number() protoreflect.EnumNumber {
@@ -156,7 +74,7 @@ func (x CredentialType) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CredentialType.Descriptor instead.
 func (CredentialType) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_access_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
 // Project owns machines, apps, volumes, shares, networks, secrets and images. It is created and deleted
@@ -1162,19 +1080,7 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\aexpires\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12 \n" +
 	"\vdescription\x18\a \x01(\tR\vdescription\x12%\n" +
 	"\x0esource_address\x18\b \x01(\tR\rsourceAddress\x12C\n" +
-	"\x0fsession_expires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x0esessionExpires*\xb2\x02\n" +
-	"\n" +
-	"HostAccess\x12\x1b\n" +
-	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
-	"\x15HOST_ACCESS_EMULATION\x10\x01\x12\x1c\n" +
-	"\x18HOST_ACCESS_CAPABILITIES\x10\x02\x12\x1c\n" +
-	"\x18HOST_ACCESS_SHARE_MOUNTS\x10\x03\x12\x1b\n" +
-	"\x17HOST_ACCESS_XEN_KERNELS\x10\x04\x12\x19\n" +
-	"\x15HOST_ACCESS_LOW_PORTS\x10\x05\x12\x1b\n" +
-	"\x17HOST_ACCESS_CPU_PINNING\x10\x06\x12\x1a\n" +
-	"\x16HOST_ACCESS_HUGE_PAGES\x10\a\x12\x18\n" +
-	"\x14HOST_ACCESS_SPOOFING\x10\b\x12%\n" +
-	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t*\x8d\x01\n" +
+	"\x0fsession_expires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x0esessionExpires*\x8d\x01\n" +
 	"\x0eCredentialType\x12\x1f\n" +
 	"\x1bCREDENTIAL_TYPE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17CREDENTIAL_TYPE_SESSION\x10\x01\x12\x1d\n" +
@@ -1193,53 +1099,53 @@ func file_argon_v1_access_proto_rawDescGZIP() []byte {
 	return file_argon_v1_access_proto_rawDescData
 }
 
-var file_argon_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_argon_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_access_proto_goTypes = []any{
-	(HostAccess)(0),               // 0: argon.v1.HostAccess
-	(CredentialType)(0),           // 1: argon.v1.CredentialType
-	(*Project)(nil),               // 2: argon.v1.Project
-	(*ProjectStatus)(nil),         // 3: argon.v1.ProjectStatus
-	(*ProjectSpec)(nil),           // 4: argon.v1.ProjectSpec
-	(*Quota)(nil),                 // 5: argon.v1.Quota
-	(*RoleBinding)(nil),           // 6: argon.v1.RoleBinding
-	(*User)(nil),                  // 7: argon.v1.User
-	(*UserStatus)(nil),            // 8: argon.v1.UserStatus
-	(*UserSpec)(nil),              // 9: argon.v1.UserSpec
-	(*OidcIdentity)(nil),          // 10: argon.v1.OidcIdentity
-	(*Group)(nil),                 // 11: argon.v1.Group
-	(*GroupStatus)(nil),           // 12: argon.v1.GroupStatus
-	(*GroupSpec)(nil),             // 13: argon.v1.GroupSpec
-	(*Credential)(nil),            // 14: argon.v1.Credential
-	(*Meta)(nil),                  // 15: argon.v1.Meta
-	(AccessRole)(0),               // 16: argon.v1.AccessRole
-	(*Condition)(nil),             // 17: argon.v1.Condition
+	(CredentialType)(0),           // 0: argon.v1.CredentialType
+	(*Project)(nil),               // 1: argon.v1.Project
+	(*ProjectStatus)(nil),         // 2: argon.v1.ProjectStatus
+	(*ProjectSpec)(nil),           // 3: argon.v1.ProjectSpec
+	(*Quota)(nil),                 // 4: argon.v1.Quota
+	(*RoleBinding)(nil),           // 5: argon.v1.RoleBinding
+	(*User)(nil),                  // 6: argon.v1.User
+	(*UserStatus)(nil),            // 7: argon.v1.UserStatus
+	(*UserSpec)(nil),              // 8: argon.v1.UserSpec
+	(*OidcIdentity)(nil),          // 9: argon.v1.OidcIdentity
+	(*Group)(nil),                 // 10: argon.v1.Group
+	(*GroupStatus)(nil),           // 11: argon.v1.GroupStatus
+	(*GroupSpec)(nil),             // 12: argon.v1.GroupSpec
+	(*Credential)(nil),            // 13: argon.v1.Credential
+	(*Meta)(nil),                  // 14: argon.v1.Meta
+	(AccessRole)(0),               // 15: argon.v1.AccessRole
+	(*Condition)(nil),             // 16: argon.v1.Condition
+	(HostAccess)(0),               // 17: argon.v1.HostAccess
 	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_argon_v1_access_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
-	4,  // 1: argon.v1.Project.spec:type_name -> argon.v1.ProjectSpec
-	3,  // 2: argon.v1.Project.status:type_name -> argon.v1.ProjectStatus
-	5,  // 3: argon.v1.ProjectStatus.used:type_name -> argon.v1.Quota
-	16, // 4: argon.v1.ProjectStatus.role:type_name -> argon.v1.AccessRole
-	17, // 5: argon.v1.ProjectStatus.conditions:type_name -> argon.v1.Condition
-	5,  // 6: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
-	0,  // 7: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
-	16, // 8: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
-	15, // 9: argon.v1.User.meta:type_name -> argon.v1.Meta
-	9,  // 10: argon.v1.User.spec:type_name -> argon.v1.UserSpec
-	8,  // 11: argon.v1.User.status:type_name -> argon.v1.UserStatus
-	10, // 12: argon.v1.UserStatus.oidc:type_name -> argon.v1.OidcIdentity
-	6,  // 13: argon.v1.UserStatus.roles:type_name -> argon.v1.RoleBinding
-	17, // 14: argon.v1.UserStatus.conditions:type_name -> argon.v1.Condition
-	6,  // 15: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
-	15, // 16: argon.v1.Group.meta:type_name -> argon.v1.Meta
-	13, // 17: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	12, // 18: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
-	17, // 19: argon.v1.GroupStatus.conditions:type_name -> argon.v1.Condition
-	6,  // 20: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
-	15, // 21: argon.v1.Credential.meta:type_name -> argon.v1.Meta
-	1,  // 22: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
+	14, // 0: argon.v1.Project.meta:type_name -> argon.v1.Meta
+	3,  // 1: argon.v1.Project.spec:type_name -> argon.v1.ProjectSpec
+	2,  // 2: argon.v1.Project.status:type_name -> argon.v1.ProjectStatus
+	4,  // 3: argon.v1.ProjectStatus.used:type_name -> argon.v1.Quota
+	15, // 4: argon.v1.ProjectStatus.role:type_name -> argon.v1.AccessRole
+	16, // 5: argon.v1.ProjectStatus.conditions:type_name -> argon.v1.Condition
+	4,  // 6: argon.v1.ProjectSpec.quota:type_name -> argon.v1.Quota
+	17, // 7: argon.v1.ProjectSpec.host_access:type_name -> argon.v1.HostAccess
+	15, // 8: argon.v1.RoleBinding.role:type_name -> argon.v1.AccessRole
+	14, // 9: argon.v1.User.meta:type_name -> argon.v1.Meta
+	8,  // 10: argon.v1.User.spec:type_name -> argon.v1.UserSpec
+	7,  // 11: argon.v1.User.status:type_name -> argon.v1.UserStatus
+	9,  // 12: argon.v1.UserStatus.oidc:type_name -> argon.v1.OidcIdentity
+	5,  // 13: argon.v1.UserStatus.roles:type_name -> argon.v1.RoleBinding
+	16, // 14: argon.v1.UserStatus.conditions:type_name -> argon.v1.Condition
+	5,  // 15: argon.v1.UserSpec.roles:type_name -> argon.v1.RoleBinding
+	14, // 16: argon.v1.Group.meta:type_name -> argon.v1.Meta
+	12, // 17: argon.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	11, // 18: argon.v1.Group.status:type_name -> argon.v1.GroupStatus
+	16, // 19: argon.v1.GroupStatus.conditions:type_name -> argon.v1.Condition
+	5,  // 20: argon.v1.GroupSpec.roles:type_name -> argon.v1.RoleBinding
+	14, // 21: argon.v1.Credential.meta:type_name -> argon.v1.Meta
+	0,  // 22: argon.v1.Credential.type:type_name -> argon.v1.CredentialType
 	18, // 23: argon.v1.Credential.expires:type_name -> google.protobuf.Timestamp
 	18, // 24: argon.v1.Credential.session_expires:type_name -> google.protobuf.Timestamp
 	25, // [25:25] is the sub-list for method output_type
@@ -1263,7 +1169,7 @@ func file_argon_v1_access_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_access_proto_rawDesc), len(file_argon_v1_access_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      1,
 			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,

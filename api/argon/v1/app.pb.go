@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -1278,7 +1279,7 @@ var File_argon_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x01\n" +
+	"\x12argon/v1/app.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x01\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x12+\n" +
@@ -1345,33 +1346,34 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05taken\x18\x02 \x01(\bR\x05taken\x12\x1a\n" +
 	"\bremoving\x18\x03 \x01(\bR\bremoving\x12\"\n" +
-	"\rbackup_job_id\x18\x04 \x01(\tR\vbackupJobId\"\x8c\x06\n" +
+	"\rbackup_job_id\x18\x04 \x01(\tR\vbackupJobId\"\xe3\x06\n" +
 	"\aAppSpec\x12\x1c\n" +
 	"\tinstances\x18\x01 \x01(\rR\tinstances\x12\x1e\n" +
 	"\n" +
 	"everywhere\x18\x02 \x01(\bR\n" +
 	"everywhere\x12\x1c\n" +
-	"\tsingleton\x18\x03 \x01(\bR\tsingleton\x121\n" +
-	"\btemplate\x18\x04 \x01(\v2\x15.argon.v1.MachineSpecR\btemplate\x12-\n" +
+	"\tsingleton\x18\x03 \x01(\bR\tsingleton\x12l\n" +
+	"\btemplate\x18\x04 \x01(\v2\x15.argon.v1.MachineSpecB9ڵ\x185{memory_bytes: 268435456 stop_timeout: {seconds: 10}}R\btemplate\x12-\n" +
 	"\avolumes\x18\x05 \x03(\v2\x13.argon.v1.AppVolumeR\avolumes\x12\x12\n" +
 	"\x04zone\x18\x06 \x01(\tR\x04zone\x12H\n" +
 	"\rserver_labels\x18\a \x03(\v2#.argon.v1.AppSpec.ServerLabelsEntryR\fserverLabels\x12\x1f\n" +
 	"\x03job\x18\b \x01(\v2\r.argon.v1.JobR\x03job\x12#\n" +
 	"\rmin_available\x18\t \x01(\rR\fminAvailable\x12'\n" +
-	"\x0fallow_messaging\x18\x1e \x03(\tR\x0eallowMessaging\x12B\n" +
-	"\x0fupdate_deadline\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x0eupdateDeadline\x12E\n" +
+	"\x0fallow_messaging\x18\x1e \x03(\tR\x0eallowMessaging\x12T\n" +
+	"\x0fupdate_deadline\x18\x14 \x01(\v2\x19.google.protobuf.DurationB\x10\xbaH\r\xaa\x01\n" +
+	"\"\x04\b\x80\xf5$2\x02\b\x01R\x0eupdateDeadline\x12E\n" +
 	"\x11on_update_failure\x18\x15 \x01(\x0e2\x19.argon.v1.OnUpdateFailureR\x0fonUpdateFailure\x128\n" +
-	"\fupdate_order\x18\x1f \x01(\x0e2\x15.argon.v1.UpdateOrderR\vupdateOrder\x126\n" +
+	"\fupdate_order\x18\x1f \x01(\x0e2\x15.argon.v1.UpdateOrderR\vupdateOrder\x12@\n" +
 	"\n" +
-	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyR\tdependsOn\x128\n" +
+	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyB\b\xbaH\x05\x92\x01\x02\x10@R\tdependsOn\x128\n" +
 	"\fbackup_hooks\x18! \x01(\v2\x15.argon.v1.BackupHooksR\vbackupHooks\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x81\x01\n" +
 	"\vBackupHooks\x12\x16\n" +
 	"\x06before\x18\x01 \x03(\tR\x06before\x12\x14\n" +
-	"\x05after\x18\x02 \x03(\tR\x05after\x123\n" +
-	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"z\n" +
+	"\x05after\x18\x02 \x03(\tR\x05after\x12D\n" +
+	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationB\x0f\xbaH\f\xaa\x01\t\"\x03\b\x90\x1c2\x02\b\x01R\atimeout\"z\n" +
 	"\rAppDependency\x12\x10\n" +
 	"\x03app\x18\x01 \x01(\tR\x03app\x12;\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x1d.argon.v1.DependencyConditionR\tcondition\x12\x1a\n" +
@@ -1486,9 +1488,9 @@ func file_argon_v1_app_proto_init() {
 	if File_argon_v1_app_proto != nil {
 		return
 	}
-	file_argon_v1_access_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_meta_proto_init()
+	file_argon_v1_permission_proto_init()
 	file_argon_v1_rules_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -1824,7 +1824,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\x123\n" +
 	"\n" +
 	"conditions\x18\x04 \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditions\"\xca\x05\n" +
+	"conditions\"\xef\x05\n" +
 	"\x10BackupTargetSpec\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x16\n" +
@@ -1839,10 +1839,10 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\bprojects\x18\t \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\aproject\x10\x01R\bprojects\x12(\n" +
 	"\x10bytes_per_second\x18\n" +
-	" \x01(\x04R\x0ebytesPerSecond\x12&\n" +
-	"\bmax_jobs\x18\v \x01(\rB\v\xbaH\x04*\x02\x18@\xa0\xb5\x18\x01R\amaxJobs\x12-\n" +
-	"\x0fverify_schedule\x18\f \x01(\tB\x04\xa0\xb5\x18\x01R\x0everifySchedule\x12+\n" +
-	"\x0eprune_schedule\x18\r \x01(\tB\x04\xa0\xb5\x18\x01R\rpruneSchedule\x12%\n" +
+	" \x01(\x04R\x0ebytesPerSecond\x12+\n" +
+	"\bmax_jobs\x18\v \x01(\rB\x10\xbaH\x04*\x02\x18@\xa0\xb5\x18\x01ڵ\x18\x014R\amaxJobs\x12=\n" +
+	"\x0fverify_schedule\x18\f \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 12 * * 0'R\x0everifySchedule\x12;\n" +
+	"\x0eprune_schedule\x18\r \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 10 * * *'R\rpruneSchedule\x12%\n" +
 	"\vcredentials\x18\x0e \x01(\tB\x03\x80\x01\x01R\vcredentials\x12>\n" +
 	"\x12credentials_secret\x18\x0f \x01(\tB\x0f\xba\xb5\x18\vcredentialsR\x11credentialsSecret\x12&\n" +
 	"\frecovery_key\x18\x10 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\x12@\n" +

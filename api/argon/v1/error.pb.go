@@ -71,8 +71,6 @@ const (
 	RemedyAction_REMEDY_ACTION_INSERT_MEDIUM RemedyAction = 18
 	// Detach a volume from the machine. The argument is the volume.
 	RemedyAction_REMEDY_ACTION_DETACH_VOLUME RemedyAction = 19
-	// Remove the machine from a network. The argument is the network.
-	RemedyAction_REMEDY_ACTION_LEAVE_NETWORK RemedyAction = 20
 	// Change the machine's IP address in a network. The argument is the network.
 	RemedyAction_REMEDY_ACTION_CHANGE_ADDRESS RemedyAction = 21
 	// Change the app's instance count.
@@ -167,7 +165,6 @@ var (
 		17: "REMEDY_ACTION_CANCEL_MIGRATION",
 		18: "REMEDY_ACTION_INSERT_MEDIUM",
 		19: "REMEDY_ACTION_DETACH_VOLUME",
-		20: "REMEDY_ACTION_LEAVE_NETWORK",
 		21: "REMEDY_ACTION_CHANGE_ADDRESS",
 		22: "REMEDY_ACTION_SCALE",
 		23: "REMEDY_ACTION_ALLOW_MESSAGING",
@@ -222,7 +219,6 @@ var (
 		"REMEDY_ACTION_CANCEL_MIGRATION":       17,
 		"REMEDY_ACTION_INSERT_MEDIUM":          18,
 		"REMEDY_ACTION_DETACH_VOLUME":          19,
-		"REMEDY_ACTION_LEAVE_NETWORK":          20,
 		"REMEDY_ACTION_CHANGE_ADDRESS":         21,
 		"REMEDY_ACTION_SCALE":                  22,
 		"REMEDY_ACTION_ALLOW_MESSAGING":        23,
@@ -707,7 +703,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\xc8\f\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\xad\f\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -729,8 +725,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1aREMEDY_ACTION_OPEN_CONSOLE\x10\x10\x12\"\n" +
 	"\x1eREMEDY_ACTION_CANCEL_MIGRATION\x10\x11\x12\x1f\n" +
 	"\x1bREMEDY_ACTION_INSERT_MEDIUM\x10\x12\x12\x1f\n" +
-	"\x1bREMEDY_ACTION_DETACH_VOLUME\x10\x13\x12\x1f\n" +
-	"\x1bREMEDY_ACTION_LEAVE_NETWORK\x10\x14\x12 \n" +
+	"\x1bREMEDY_ACTION_DETACH_VOLUME\x10\x13\x12 \n" +
 	"\x1cREMEDY_ACTION_CHANGE_ADDRESS\x10\x15\x12\x17\n" +
 	"\x13REMEDY_ACTION_SCALE\x10\x16\x12!\n" +
 	"\x1dREMEDY_ACTION_ALLOW_MESSAGING\x10\x17\x12'\n" +
@@ -762,7 +757,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101\x12\x1d\n" +
 	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<\x12\x18\n" +
 	"\x14REMEDY_ACTION_LOG_IN\x10=\x12#\n" +
-	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>*\xac\a\n" +
+	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>\"\x04\b\x14\x10\x14*\xac\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +

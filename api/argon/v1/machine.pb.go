@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -2040,6 +2041,7 @@ type MachineSpec struct {
 	Image string `protobuf:"bytes,50,opt,name=image,proto3" json:"image,omitempty"`
 	// The minimum size of the boot disk that is created with the machine. The default is the size of the image.
 	// A machine that has a CD, but neither an image nor disks, gets an empty boot disk of this size.
+	// If no disk was created with the machine, an update grows its first disk.
 	DiskBytes uint64 `protobuf:"varint,51,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	// The replica count of the volumes that are created with the machine, and of its checkpoints. The default is 2.
 	Replicas uint32 `protobuf:"varint,52,opt,name=replicas,proto3" json:"replicas,omitempty"`
@@ -5246,7 +5248,7 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb6\x01\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb6\x01\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
@@ -5331,10 +5333,11 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb5\x11\n" +
-	"\vMachineSpec\x12\x12\n" +
-	"\x04cpus\x18\x01 \x01(\rR\x04cpus\x12'\n" +
-	"\fmemory_bytes\x18\x02 \x01(\x04B\x04\xa0\xb5\x18\x01R\vmemoryBytes\x12/\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe6\x12\n" +
+	"\vMachineSpec\x12!\n" +
+	"\x04cpus\x18\x01 \x01(\rB\r\xbaH\x05*\x03\x18\xff\x01ڵ\x18\x011R\x04cpus\x12A\n" +
+	"\fmemory_bytes\x18\x02 \x01(\x04B\x1e\xbaH\n" +
+	"2\b\x18\x80\x80\x80\x80\x80\x80\x01\xa0\xb5\x18\x01ڵ\x18\t536870912R\vmemoryBytes\x12/\n" +
 	"\n" +
 	"volume_ids\x18\x03 \x03(\tB\x10\x9a\xb5\x18\f\n" +
 	"\x06volume\x10\x03\x18\x01R\tvolumeIds\x12<\n" +
@@ -5347,29 +5350,32 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"cloud_init\x18\t \x01(\v2\x13.argon.v1.CloudInitB\b\xb0\xb5\x18\x01ȵ\x18\x01R\tcloudInit\x127\n" +
 	"\n" +
 	"on_failure\x18\n" +
-	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\tonFailure\x12P\n" +
-	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationB\x04ȵ\x18\x01R\x12checkpointInterval\x123\n" +
-	"\x10checkpoints_kept\x18\f \x01(\rB\b\xa0\xb5\x18\x01ȵ\x18\x01R\x0fcheckpointsKept\x12B\n" +
-	"\fstop_timeout\x18\r \x01(\v2\x19.google.protobuf.DurationB\x04\xa0\xb5\x18\x01R\vstopTimeout\x121\n" +
+	" \x01(\x0e2\x18.argon.v1.FailoverPolicyR\tonFailure\x12Z\n" +
+	"\x13checkpoint_interval\x18\v \x01(\v2\x19.google.protobuf.DurationB\x0e\xbaH\a\xaa\x01\x042\x02\b\n" +
+	"ȵ\x18\x01R\x12checkpointInterval\x12?\n" +
+	"\x10checkpoints_kept\x18\f \x01(\rB\x14\xbaH\x04*\x02\x18 \xa0\xb5\x18\x01ȵ\x18\x01ڵ\x18\x016R\x0fcheckpointsKept\x12b\n" +
+	"\fstop_timeout\x18\r \x01(\v2\x19.google.protobuf.DurationB$\xbaH\f\xaa\x01\t\"\x03\b\x90\x1c2\x02\b\x01\xa0\xb5\x18\x01ڵ\x18\r{seconds: 60}R\vstopTimeout\x121\n" +
 	"\tcontainer\x18\x0e \x01(\v2\x13.argon.v1.ContainerR\tcontainer\x127\n" +
 	"\trebalance\x18\x0f \x01(\x0e2\x19.argon.v1.RebalancePolicyR\trebalance\x12.\n" +
-	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12#\n" +
-	"\ranti_affinity\x18\x11 \x01(\tR\fantiAffinity\x12\x1a\n" +
-	"\baffinity\x18\x12 \x01(\tR\baffinity\x12/\n" +
-	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelB\b\xc0\xb5\x18\x01ȵ\x18\x01R\x05model\x12\x1f\n" +
-	"\bmax_cpus\x18\x14 \x01(\rB\x04ȵ\x18\x01R\amaxCpus\x12.\n" +
-	"\x10max_memory_bytes\x18\x15 \x01(\x04B\x04ȵ\x18\x01R\x0emaxMemoryBytes\x12\x1f\n" +
-	"\bboot_url\x18\x16 \x01(\tB\x04ȵ\x18\x01R\abootUrl\x12,\n" +
-	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountR\x06shares\x12?\n" +
+	"\bpriority\x18\x10 \x01(\x0e2\x12.argon.v1.PriorityR\bpriority\x12,\n" +
+	"\ranti_affinity\x18\x11 \x01(\tB\a\xbaH\x04r\x02(?R\fantiAffinity\x12#\n" +
+	"\baffinity\x18\x12 \x01(\tB\a\xbaH\x04r\x02(?R\baffinity\x12/\n" +
+	"\x05model\x18\x13 \x01(\v2\x0f.argon.v1.ModelB\b\xc0\xb5\x18\x01ȵ\x18\x01R\x05model\x12'\n" +
+	"\bmax_cpus\x18\x14 \x01(\rB\f\xbaH\x05*\x03\x18\xff\x01ȵ\x18\x01R\amaxCpus\x12;\n" +
+	"\x10max_memory_bytes\x18\x15 \x01(\x04B\x11\xbaH\n" +
+	"2\b\x18\x80\x80\x80\x80\x80\x80\x01ȵ\x18\x01R\x0emaxMemoryBytes\x12'\n" +
+	"\bboot_url\x18\x16 \x01(\tB\f\xbaH\x05r\x03(\xff\x01ȵ\x18\x01R\abootUrl\x126\n" +
+	"\x06shares\x18\x17 \x03(\v2\x14.argon.v1.ShareMountB\b\xbaH\x05\x92\x01\x02\x10\x10R\x06shares\x12?\n" +
 	"\vdirect_boot\x18\x18 \x01(\v2\x14.argon.v1.DirectBootB\b\xc0\xb5\x18\x01ȵ\x18\x01R\n" +
-	"directBoot\x12%\n" +
-	"\vstart_order\x18\x19 \x01(\rB\x04ȵ\x18\x01R\n" +
-	"startOrder\x12@\n" +
-	"\vstart_delay\x18\x1a \x01(\v2\x19.google.protobuf.DurationB\x04ȵ\x18\x01R\n" +
+	"directBoot\x12-\n" +
+	"\vstart_order\x18\x19 \x01(\rB\f\xbaH\x05*\x03\x18\x90Nȵ\x18\x01R\n" +
+	"startOrder\x12M\n" +
+	"\vstart_delay\x18\x1a \x01(\v2\x19.google.protobuf.DurationB\x11\xbaH\n" +
+	"\xaa\x01\a\"\x03\b\x90\x1c2\x00ȵ\x18\x01R\n" +
 	"startDelay\x12R\n" +
 	"\rserver_labels\x18\x1b \x03(\v2'.argon.v1.MachineSpec.ServerLabelsEntryB\x04ȵ\x18\x01R\fserverLabels\x12$\n" +
-	"\btemplate\x18\x1c \x01(\bB\b\xc0\xb5\x18\x01ȵ\x18\x01R\btemplate\x12 \n" +
-	"\x06cpuset\x18\x1d \x01(\tB\b\xc0\xb5\x18\x01ȵ\x18\x01R\x06cpuset\x120\n" +
+	"\btemplate\x18\x1c \x01(\bB\b\xc0\xb5\x18\x01ȵ\x18\x01R\btemplate\x12$\n" +
+	"\x06cpuset\x18\x1d \x01(\tB\f\xc0\xb5\x18\x01ȵ\x18\x01\xe0\xb5\x18\x06R\x06cpuset\x120\n" +
 	"\x0fhuge_page_bytes\x18\x1e \x01(\x04B\b\xc0\xb5\x18\x01ȵ\x18\x01R\rhugePageBytes\x12<\n" +
 	"\fdevice_pools\x18\x1f \x03(\tB\x19\x9a\xb5\x18\r\n" +
 	"\vdevice-pool\xc0\xb5\x18\x01ȵ\x18\x01R\vdevicePools\x12)\n" +
@@ -5395,29 +5401,29 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06detach\x18= \x03(\tB\bȵ\x18\x01е\x18\x01R\x06detach\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x01\n" +
 	"\n" +
-	"DirectBoot\x12%\n" +
-	"\x06kernel\x18\x01 \x01(\tB\r\x9a\xb5\x18\t\n" +
-	"\x05image\x10\x03R\x06kernel\x12%\n" +
-	"\x06initrd\x18\x02 \x01(\tB\r\x9a\xb5\x18\t\n" +
-	"\x05image\x10\x03R\x06initrd\x12!\n" +
-	"\fcommand_line\x18\x03 \x01(\tR\vcommandLine\"t\n" +
+	"DirectBoot\x12#\n" +
+	"\x06kernel\x18\x01 \x01(\tB\v\x9a\xb5\x18\a\n" +
+	"\x05imageR\x06kernel\x12#\n" +
+	"\x06initrd\x18\x02 \x01(\tB\v\x9a\xb5\x18\a\n" +
+	"\x05imageR\x06initrd\x12+\n" +
+	"\fcommand_line\x18\x03 \x01(\tB\b\xbaH\x05r\x03(\xff\aR\vcommandLine\"r\n" +
 	"\n" +
-	"ShareMount\x12!\n" +
-	"\x04name\x18\x01 \x01(\tB\r\x9a\xb5\x18\t\n" +
-	"\x05share\x10\x03R\x04name\x12\x12\n" +
+	"ShareMount\x12\x1f\n" +
+	"\x04name\x18\x01 \x01(\tB\v\x9a\xb5\x18\a\n" +
+	"\x05shareR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x12\n" +
 	"\x04seed\x18\x04 \x01(\bR\x04seed\">\n" +
 	"\vServerMount\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"w\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\"\x81\x01\n" +
 	"\vShareExport\x12\x1f\n" +
 	"\vroot_squash\x18\x01 \x01(\bR\n" +
 	"rootSquash\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12*\n" +
-	"\x05allow\x18\x03 \x03(\v2\x14.argon.v1.ShareGrantR\x05allow\"=\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\x124\n" +
+	"\x05allow\x18\x03 \x03(\v2\x14.argon.v1.ShareGrantB\b\xbaH\x05\x92\x01\x02\x10dR\x05allow\"=\n" +
 	"\n" +
 	"ShareGrant\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
@@ -5444,7 +5450,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV\"\x8e\v\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV\"\xc6\f\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5455,51 +5461,53 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bwork_dir\x18\x06 \x01(\tR\aworkDir\x12\x1b\n" +
 	"\tread_only\x18\a \x01(\bR\breadOnly\x12'\n" +
 	"\x06mounts\x18\b \x03(\v2\x0f.argon.v1.MountR\x06mounts\x12-\n" +
-	"\x06health\x18\t \x01(\v2\x15.argon.v1.HealthCheckR\x06health\x12-\n" +
+	"\x06health\x18\t \x01(\v2\x15.argon.v1.HealthCheckR\x06health\x128\n" +
 	"\asecrets\x18\n" +
-	" \x03(\v2\x13.argon.v1.SecretRefR\asecrets\x12#\n" +
+	" \x03(\v2\x13.argon.v1.SecretRefB\t\xbaH\x06\x92\x01\x03\x10\x80\x02R\asecrets\x12#\n" +
 	"\rreload_signal\x18\v \x01(\tR\freloadSignal\x12\x1a\n" +
-	"\bterminal\x18\f \x01(\bR\bterminal\x120\n" +
-	"\x14writable_layer_bytes\x18( \x01(\x04R\x12writableLayerBytes\x12\x1d\n" +
+	"\bterminal\x18\f \x01(\bR\bterminal\x12F\n" +
+	"\x14writable_layer_bytes\x18( \x01(\x04B\x14\xbaH\x11\xd8\x01\x012\f\x18\x80\x80\x80\x80\x80 (\x80\x80\x80\bR\x12writableLayerBytes\x12-\n" +
 	"\n" +
-	"pids_limit\x18) \x01(\rR\tpidsLimit\x12'\n" +
+	"pids_limit\x18) \x01(\rB\x0e\xbaH\v\xd8\x01\x01*\x06\x18\x80\x80@( R\tpidsLimit\x12'\n" +
 	"\x0fmessaging_group\x18\r \x01(\tR\x0emessagingGroup\x12\x10\n" +
 	"\x03bus\x18\x0e \x01(\bR\x03bus\x12-\n" +
 	"\x06export\x18\x0f \x01(\v2\x15.argon.v1.ShareExportR\x06export\x128\n" +
-	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\x12\"\n" +
-	"\fcapabilities\x18* \x03(\tR\fcapabilities\x12+\n" +
-	"\x11drop_capabilities\x18< \x03(\tR\x10dropCapabilities\x12*\n" +
-	"\x11no_new_privileges\x18= \x01(\bR\x0fnoNewPrivileges\x12+\n" +
-	"\x11additional_groups\x18> \x03(\tR\x10additionalGroups\x12\x12\n" +
+	"\fserver_mount\x18\x10 \x01(\v2\x15.argon.v1.ServerMountR\vserverMount\x12-\n" +
+	"\fcapabilities\x18* \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\fcapabilities\x126\n" +
+	"\x11drop_capabilities\x18< \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\x10dropCapabilities\x12*\n" +
+	"\x11no_new_privileges\x18= \x01(\bR\x0fnoNewPrivileges\x126\n" +
+	"\x11additional_groups\x18> \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\x10additionalGroups\x12\x12\n" +
 	"\x04init\x18? \x01(\bR\x04init\x12\x1f\n" +
 	"\vstop_signal\x18@ \x01(\tR\n" +
 	"stopSignal\x12\x1d\n" +
 	"\n" +
-	"stdin_open\x18A \x01(\bR\tstdinOpen\x12\x1b\n" +
-	"\tshm_bytes\x18B \x01(\x04R\bshmBytes\x12*\n" +
-	"\x05tmpfs\x18C \x03(\v2\x14.argon.v1.TmpfsMountR\x05tmpfs\x12*\n" +
-	"\aulimits\x18D \x03(\v2\x10.argon.v1.UlimitR\aulimits\x12:\n" +
-	"\asysctls\x18E \x03(\v2 .argon.v1.Container.SysctlsEntryR\asysctls\x123\n" +
-	"\adevices\x18F \x03(\v2\x19.argon.v1.ContainerDeviceR\adevices\x12\x1a\n" +
+	"stdin_open\x18A \x01(\bR\tstdinOpen\x12*\n" +
+	"\tshm_bytes\x18B \x01(\x04B\r\xbaH\n" +
+	"2\b\x18\x80\x80\x80\x80\x80\x80\x04R\bshmBytes\x125\n" +
+	"\x05tmpfs\x18C \x03(\v2\x14.argon.v1.TmpfsMountB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\x05tmpfs\x125\n" +
+	"\aulimits\x18D \x03(\v2\x10.argon.v1.UlimitB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\aulimits\x12E\n" +
+	"\asysctls\x18E \x03(\v2 .argon.v1.Container.SysctlsEntryB\t\xbaH\x06\x9a\x01\x03\x10\x80\x01R\asysctls\x12>\n" +
+	"\adevices\x18F \x03(\v2\x19.argon.v1.ContainerDeviceB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\adevices\x12\x1a\n" +
 	"\bhostname\x18G \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18H \x01(\tR\n" +
-	"domainName\x124\n" +
-	"\vextra_hosts\x18I \x03(\v2\x13.argon.v1.HostEntryR\n" +
-	"extraHosts\x12\x1f\n" +
-	"\vdns_servers\x18J \x03(\tR\n" +
-	"dnsServers\x12\x1d\n" +
+	"domainName\x12?\n" +
+	"\vextra_hosts\x18I \x03(\v2\x13.argon.v1.HostEntryB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\n" +
+	"extraHosts\x12)\n" +
+	"\vdns_servers\x18J \x03(\tB\b\xbaH\x05\x92\x01\x02\x10\x02R\n" +
+	"dnsServers\x12(\n" +
 	"\n" +
-	"dns_search\x18K \x03(\tR\tdnsSearch\x12\x1f\n" +
-	"\vdns_options\x18L \x03(\tR\n" +
+	"dns_search\x18K \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\tdnsSearch\x12*\n" +
+	"\vdns_options\x18L \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\n" +
 	"dnsOptions\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +
 	"\n" +
 	"TmpfsMount\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12,\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x12\n" +
+	"size_bytes\x18\x02 \x01(\x04B\r\xbaH\n" +
+	"2\b\x18\x80\x80\x80\x80\x80\x80\x04R\tsizeBytes\x12\x12\n" +
 	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x10\n" +
 	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x05 \x01(\rR\x03gid\x12\x12\n" +
@@ -5515,11 +5523,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"9\n" +
 	"\tHostEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xd1\x01\n" +
-	"\tSecretRef\x12\"\n" +
-	"\x04name\x18\x01 \x01(\tB\x0e\x9a\xb5\x18\n" +
-	"\n" +
-	"\x06secret\x10\x03R\x04name\x12\x1a\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xcf\x01\n" +
+	"\tSecretRef\x12 \n" +
+	"\x04name\x18\x01 \x01(\tB\f\x9a\xb5\x18\b\n" +
+	"\x06secretR\x04name\x12\x1a\n" +
 	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x18\n" +
 	"\x04path\x18\x03 \x01(\tB\x04\xa0\xb5\x18\x01R\x04path\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x12\x15\n" +
@@ -5537,32 +5544,35 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\ano_copy\x18\x04 \x01(\bR\x06noCopy\x12\x19\n" +
 	"\bsub_path\x18\x05 \x01(\tR\asubPath\x12&\n" +
 	"\fvolume_index\x18\x06 \x01(\rH\x00R\vvolumeIndex\x88\x01\x01B\x0f\n" +
-	"\r_volume_index\"\x99\x03\n" +
+	"\r_volume_index\"\xf4\x03\n" +
 	"\vHealthCheck\x12\x1b\n" +
-	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x12\n" +
-	"\x04port\x18\x02 \x01(\rR\x04port\x12\x18\n" +
-	"\acommand\x18\x03 \x03(\tR\acommand\x125\n" +
-	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\binterval\x123\n" +
-	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x18\n" +
-	"\aretries\x18\x06 \x01(\rR\aretries\x12<\n" +
-	"\fstart_period\x18\a \x01(\v2\x19.google.protobuf.DurationR\vstartPeriod\x12@\n" +
-	"\x0estart_interval\x18\b \x01(\v2\x19.google.protobuf.DurationR\rstartInterval\x12\x1a\n" +
+	"\thttp_path\x18\x01 \x01(\tR\bhttpPath\x12\x1d\n" +
+	"\x04port\x18\x02 \x01(\rB\t\xbaH\x06*\x04\x18\xff\xff\x03R\x04port\x12\x18\n" +
+	"\acommand\x18\x03 \x03(\tR\acommand\x12I\n" +
+	"\binterval\x18\x04 \x01(\v2\x19.google.protobuf.DurationB\x12\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xa3\x052\x04\x10\xc0\x84=R\binterval\x12G\n" +
+	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationB\x12\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xa3\x052\x04\x10\xc0\x84=R\atimeout\x12\x18\n" +
+	"\aretries\x18\x06 \x01(\rR\aretries\x12P\n" +
+	"\fstart_period\x18\a \x01(\v2\x19.google.protobuf.DurationB\x12\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xa3\x052\x04\x10\xc0\x84=R\vstartPeriod\x12T\n" +
+	"\x0estart_interval\x18\b \x01(\v2\x19.google.protobuf.DurationB\x12\xbaH\x0f\xaa\x01\f\"\x04\b\x80\xa3\x052\x04\x10\xc0\x84=R\rstartInterval\x12\x1a\n" +
 	"\bdisabled\x18\t \x01(\bR\bdisabled\x12\x1d\n" +
 	"\n" +
 	"no_restart\x18\n" +
-	" \x01(\bR\tnoRestart\"\xd1\x01\n" +
+	" \x01(\bR\tnoRestart\"\x88\x02\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vcpu_percent\x18\x01 \x01(\rR\n" +
-	"cpuPercent\x12\x1d\n" +
+	"cpuPercent\x12,\n" +
 	"\n" +
-	"cpu_weight\x18\x02 \x01(\rR\tcpuWeight\x12\x1b\n" +
-	"\tdisk_iops\x18\x03 \x01(\x04R\bdiskIops\x121\n" +
-	"\x15disk_bytes_per_second\x18\x04 \x01(\x04R\x12diskBytesPerSecond\x127\n" +
-	"\x18network_bytes_per_second\x18\x05 \x01(\x04R\x15networkBytesPerSecond\"\xab\x01\n" +
-	"\rPublishedPort\x12!\n" +
-	"\fcluster_port\x18\x01 \x01(\rR\vclusterPort\x12\x1d\n" +
+	"cpu_weight\x18\x02 \x01(\rB\r\xbaH\n" +
+	"\xd8\x01\x01*\x05\x18\x90N(\x01R\tcpuWeight\x12'\n" +
+	"\tdisk_iops\x18\x03 \x01(\x04B\n" +
+	"\xbaH\a\xd8\x01\x012\x02(\n" +
+	"R\bdiskIops\x12?\n" +
+	"\x15disk_bytes_per_second\x18\x04 \x01(\x04B\f\xbaH\t\xd8\x01\x012\x04(\x80\x80\x04R\x12diskBytesPerSecond\x12E\n" +
+	"\x18network_bytes_per_second\x18\x05 \x01(\x04B\f\xbaH\t\xd8\x01\x012\x04(\x80\x80\x04R\x15networkBytesPerSecond\"\xc5\x01\n" +
+	"\rPublishedPort\x12.\n" +
+	"\fcluster_port\x18\x01 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\vclusterPort\x12*\n" +
 	"\n" +
-	"guest_port\x18\x02 \x01(\rR\tguestPort\x12\x10\n" +
+	"guest_port\x18\x02 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\tguestPort\x12\x10\n" +
 	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12,\n" +
 	"\x12preserve_client_ip\x18\x05 \x01(\bR\x10preserveClientIp\"\xbe\x02\n" +

@@ -198,8 +198,11 @@ type Condition struct {
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	// The meta.generation of the spec to which the condition applies.
 	ObservedGeneration int64 `protobuf:"varint,4,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// When the condition began to hold. It is set only where a recent start proves little, as for an app that may
+	// crash at once.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Condition) Reset() {
@@ -258,6 +261,13 @@ func (x *Condition) GetObservedGeneration() int64 {
 		return x.ObservedGeneration
 	}
 	return 0
+}
+
+func (x *Condition) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
 }
 
 // Change records who changed a record.
@@ -492,12 +502,13 @@ const file_argon_v1_meta_proto_rawDesc = "" +
 	"managed_by\x18\r \x01(\tR\tmanagedBy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x80\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb2\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x14\n" +
 	"\x05holds\x18\x02 \x01(\bR\x05holds\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12/\n" +
-	"\x13observed_generation\x18\x04 \x01(\x03R\x12observedGeneration\"m\n" +
+	"\x13observed_generation\x18\x04 \x01(\x03R\x12observedGeneration\x120\n" +
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"m\n" +
 	"\x06Change\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12#\n" +
@@ -542,12 +553,13 @@ var file_argon_v1_meta_proto_depIdxs = []int32{
 	6, // 0: argon.v1.Meta.created:type_name -> google.protobuf.Timestamp
 	5, // 1: argon.v1.Meta.labels:type_name -> argon.v1.Meta.LabelsEntry
 	2, // 2: argon.v1.Meta.last_change:type_name -> argon.v1.Change
-	6, // 3: argon.v1.Change.time:type_name -> google.protobuf.Timestamp
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	6, // 3: argon.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	6, // 4: argon.v1.Change.time:type_name -> google.protobuf.Timestamp
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_meta_proto_init() }

@@ -443,7 +443,7 @@ const file_argon_v1_notifier_service_proto_rawDesc = "" +
 	"\aproblem\x18\x04 \x01(\tR\aproblem\x123\n" +
 	"\n" +
 	"conditions\x18\x05 \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditions\"\xd5\x02\n" +
+	"conditions\"\xe6\x02\n" +
 	"\fNotifierSpec\x12$\n" +
 	"\vwebhook_url\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
 	"webhookUrl\x12\x1f\n" +
@@ -453,8 +453,8 @@ const file_argon_v1_notifier_service_proto_rawDesc = "" +
 	"\x04from\x18\x04 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x05 \x03(\tR\x02to\x12%\n" +
 	"\x0esmtp_plaintext\x18\x06 \x01(\bR\rsmtpPlaintext\x12\x15\n" +
-	"\x06ca_pem\x18\a \x01(\tR\x05caPem\x12?\n" +
-	"\x05delay\x18\b \x01(\v2\x19.google.protobuf.DurationB\x0e\xbaH\v\xaa\x01\b\"\x04\b\x80\xa3\x052\x00R\x05delay\x123\n" +
+	"\x06ca_pem\x18\a \x01(\tR\x05caPem\x12P\n" +
+	"\x05delay\x18\b \x01(\v2\x19.google.protobuf.DurationB\x1f\xbaH\v\xaa\x01\b\"\x04\b\x80\xa3\x052\x00ڵ\x18\r{seconds: 30}R\x05delay\x123\n" +
 	"\x06secret\x18\t \x01(\tB\x16\xbaH\x10r\x0e(\x80@2\t^\\P{Cc}*$\x80\x01\x01H\x00R\x06secret\x88\x01\x01B\t\n" +
 	"\a_secret\"b\n" +
 	"\bIncident\x12\x10\n" +

@@ -341,6 +341,88 @@ func (AccessRole) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_permission_proto_rawDescGZIP(), []int{4}
 }
 
+// HostAccess is a feature that weakens the isolation between a workload and its server.
+type HostAccess int32
+
+const (
+	HostAccess_HOST_ACCESS_UNSPECIFIED HostAccess = 0
+	// Machines that run without hardware virtualization. QEMU does not treat TCG as a security
+	// boundary.
+	HostAccess_HOST_ACCESS_EMULATION HostAccess = 1
+	// Containers with extra Linux capabilities.
+	HostAccess_HOST_ACCESS_CAPABILITIES HostAccess = 2
+	// Apps that mount shares. Their containers run without a user namespace.
+	HostAccess_HOST_ACCESS_SHARE_MOUNTS HostAccess = 3
+	// Direct kernel boot on Xen, whose tools parse the kernel as root.
+	HostAccess_HOST_ACCESS_XEN_KERNELS HostAccess = 4
+	// Published ports below 1024.
+	HostAccess_HOST_ACCESS_LOW_PORTS HostAccess = 5
+	// Machines that are pinned to host CPUs.
+	HostAccess_HOST_ACCESS_CPU_PINNING HostAccess = 6
+	// Machines that use the servers' reserved huge pages.
+	HostAccess_HOST_ACCESS_HUGE_PAGES HostAccess = 7
+	// NICs that can impersonate other hosts: without anti-spoofing, with allowed subnets, with VLAN
+	// trunks, or with allowed addresses in a bridged network.
+	HostAccess_HOST_ACCESS_SPOOFING HostAccess = 8
+	// Machines that can run their own hypervisor, which exposes much more of KVM to the guest.
+	HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION HostAccess = 9
+)
+
+// Enum value maps for HostAccess.
+var (
+	HostAccess_name = map[int32]string{
+		0: "HOST_ACCESS_UNSPECIFIED",
+		1: "HOST_ACCESS_EMULATION",
+		2: "HOST_ACCESS_CAPABILITIES",
+		3: "HOST_ACCESS_SHARE_MOUNTS",
+		4: "HOST_ACCESS_XEN_KERNELS",
+		5: "HOST_ACCESS_LOW_PORTS",
+		6: "HOST_ACCESS_CPU_PINNING",
+		7: "HOST_ACCESS_HUGE_PAGES",
+		8: "HOST_ACCESS_SPOOFING",
+		9: "HOST_ACCESS_NESTED_VIRTUALIZATION",
+	}
+	HostAccess_value = map[string]int32{
+		"HOST_ACCESS_UNSPECIFIED":           0,
+		"HOST_ACCESS_EMULATION":             1,
+		"HOST_ACCESS_CAPABILITIES":          2,
+		"HOST_ACCESS_SHARE_MOUNTS":          3,
+		"HOST_ACCESS_XEN_KERNELS":           4,
+		"HOST_ACCESS_LOW_PORTS":             5,
+		"HOST_ACCESS_CPU_PINNING":           6,
+		"HOST_ACCESS_HUGE_PAGES":            7,
+		"HOST_ACCESS_SPOOFING":              8,
+		"HOST_ACCESS_NESTED_VIRTUALIZATION": 9,
+	}
+)
+
+func (x HostAccess) Enum() *HostAccess {
+	p := new(HostAccess)
+	*p = x
+	return p
+}
+
+func (x HostAccess) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HostAccess) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_permission_proto_enumTypes[5].Descriptor()
+}
+
+func (HostAccess) Type() protoreflect.EnumType {
+	return &file_argon_v1_permission_proto_enumTypes[5]
+}
+
+func (x HostAccess) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HostAccess.Descriptor instead.
+func (HostAccess) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_permission_proto_rawDescGZIP(), []int{5}
+}
+
 // Permission describes what an RPC does and who may call it. The resource, the verb and
 // the audience are required.
 type Permission struct {
@@ -561,7 +643,19 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x12ACCESS_ROLE_VIEWER\x10\x01\x12\x18\n" +
 	"\x14ACCESS_ROLE_OPERATOR\x10\x02\x12\x16\n" +
 	"\x12ACCESS_ROLE_EDITOR\x10\x03\x12\x15\n" +
-	"\x11ACCESS_ROLE_ADMIN\x10\x04:V\n" +
+	"\x11ACCESS_ROLE_ADMIN\x10\x04*\xb2\x02\n" +
+	"\n" +
+	"HostAccess\x12\x1b\n" +
+	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15HOST_ACCESS_EMULATION\x10\x01\x12\x1c\n" +
+	"\x18HOST_ACCESS_CAPABILITIES\x10\x02\x12\x1c\n" +
+	"\x18HOST_ACCESS_SHARE_MOUNTS\x10\x03\x12\x1b\n" +
+	"\x17HOST_ACCESS_XEN_KERNELS\x10\x04\x12\x19\n" +
+	"\x15HOST_ACCESS_LOW_PORTS\x10\x05\x12\x1b\n" +
+	"\x17HOST_ACCESS_CPU_PINNING\x10\x06\x12\x1a\n" +
+	"\x16HOST_ACCESS_HUGE_PAGES\x10\a\x12\x18\n" +
+	"\x14HOST_ACCESS_SPOOFING\x10\b\x12%\n" +
+	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t:V\n" +
 	"\n" +
 	"permission\x12\x1e.google.protobuf.MethodOptions\x18ц\x03 \x01(\v2\x14.argon.v1.PermissionR\n" +
 	"permissionB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
@@ -578,7 +672,7 @@ func file_argon_v1_permission_proto_rawDescGZIP() []byte {
 	return file_argon_v1_permission_proto_rawDescData
 }
 
-var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_argon_v1_permission_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_argon_v1_permission_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_argon_v1_permission_proto_goTypes = []any{
 	(Verb)(0),                          // 0: argon.v1.Verb
@@ -586,8 +680,9 @@ var file_argon_v1_permission_proto_goTypes = []any{
 	(ConfinedAccess)(0),                // 2: argon.v1.ConfinedAccess
 	(AccessScope)(0),                   // 3: argon.v1.AccessScope
 	(AccessRole)(0),                    // 4: argon.v1.AccessRole
-	(*Permission)(nil),                 // 5: argon.v1.Permission
-	(*descriptorpb.MethodOptions)(nil), // 6: google.protobuf.MethodOptions
+	(HostAccess)(0),                    // 5: argon.v1.HostAccess
+	(*Permission)(nil),                 // 6: argon.v1.Permission
+	(*descriptorpb.MethodOptions)(nil), // 7: google.protobuf.MethodOptions
 }
 var file_argon_v1_permission_proto_depIdxs = []int32{
 	0, // 0: argon.v1.Permission.verb:type_name -> argon.v1.Verb
@@ -595,8 +690,8 @@ var file_argon_v1_permission_proto_depIdxs = []int32{
 	2, // 2: argon.v1.Permission.confined:type_name -> argon.v1.ConfinedAccess
 	3, // 3: argon.v1.Permission.scope:type_name -> argon.v1.AccessScope
 	4, // 4: argon.v1.Permission.role:type_name -> argon.v1.AccessRole
-	6, // 5: argon.v1.permission:extendee -> google.protobuf.MethodOptions
-	5, // 6: argon.v1.permission:type_name -> argon.v1.Permission
+	7, // 5: argon.v1.permission:extendee -> google.protobuf.MethodOptions
+	6, // 6: argon.v1.permission:type_name -> argon.v1.Permission
 	7, // [7:7] is the sub-list for method output_type
 	7, // [7:7] is the sub-list for method input_type
 	6, // [6:7] is the sub-list for extension type_name
@@ -618,7 +713,7 @@ func file_argon_v1_permission_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_permission_proto_rawDesc), len(file_argon_v1_permission_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   1,
 			NumExtensions: 1,
 			NumServices:   0,

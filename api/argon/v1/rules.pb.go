@@ -1,4 +1,5 @@
 // The options with which the schema declares the rules of a kind. Limits use protovalidate's options.
+// If a duration has a positive minimum, 0 means the same as no duration.
 //
 // The option debug_redact declares that a field in a spec is secret. The API never returns such a field.
 // An update that leaves it empty keeps its value, unless the mask names that very field.
@@ -303,6 +304,22 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "varint,50010,opt,name=input_only",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*string)(nil),
+		Field:         50011,
+		Name:          "argon.v1.default_value",
+		Tag:           "bytes,50011,opt,name=default_value",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*HostAccess)(nil),
+		Field:         50012,
+		Name:          "argon.v1.needs_host_access",
+		Tag:           "varint,50012,opt,name=needs_host_access,enum=argon.v1.HostAccess",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -350,6 +367,15 @@ var (
 	//
 	// optional bool input_only = 50010;
 	E_InputOnly = &file_argon_v1_rules_proto_extTypes[8]
+	// Declares the value of a field that the client leaves empty, in the text format of Protocol Buffers. It applies only
+	// at the top level of a spec. For a message, it holds the defaults of the message's fields.
+	//
+	// optional string default_value = 50011;
+	E_DefaultValue = &file_argon_v1_rules_proto_extTypes[9]
+	// Declares that the members of a project need this grant to set a field of a workload.
+	//
+	// optional argon.v1.HostAccess needs_host_access = 50012;
+	E_NeedsHostAccess = &file_argon_v1_rules_proto_extTypes[10]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
@@ -384,7 +410,9 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"needs_stop\x12\x1d.google.protobuf.FieldOptions\x18؆\x03 \x01(\bR\tneedsStop:8\n" +
 	"\avm_only\x12\x1d.google.protobuf.FieldOptions\x18ن\x03 \x01(\bR\x06vmOnly:>\n" +
 	"\n" +
-	"input_only\x12\x1d.google.protobuf.FieldOptions\x18چ\x03 \x01(\bR\tinputOnlyB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"input_only\x12\x1d.google.protobuf.FieldOptions\x18چ\x03 \x01(\bR\tinputOnly:D\n" +
+	"\rdefault_value\x12\x1d.google.protobuf.FieldOptions\x18ۆ\x03 \x01(\tR\fdefaultValue:a\n" +
+	"\x11needs_host_access\x12\x1d.google.protobuf.FieldOptions\x18܆\x03 \x01(\x0e2\x14.argon.v1.HostAccessR\x0fneedsHostAccessB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -407,6 +435,7 @@ var file_argon_v1_rules_proto_goTypes = []any{
 	(*Permission)(nil),                  // 3: argon.v1.Permission
 	(*descriptorpb.MessageOptions)(nil), // 4: google.protobuf.MessageOptions
 	(*descriptorpb.FieldOptions)(nil),   // 5: google.protobuf.FieldOptions
+	(HostAccess)(0),                     // 6: argon.v1.HostAccess
 }
 var file_argon_v1_rules_proto_depIdxs = []int32{
 	3,  // 0: argon.v1.Kind.read:type_name -> argon.v1.Permission
@@ -421,12 +450,15 @@ var file_argon_v1_rules_proto_depIdxs = []int32{
 	5,  // 9: argon.v1.needs_stop:extendee -> google.protobuf.FieldOptions
 	5,  // 10: argon.v1.vm_only:extendee -> google.protobuf.FieldOptions
 	5,  // 11: argon.v1.input_only:extendee -> google.protobuf.FieldOptions
-	1,  // 12: argon.v1.kind:type_name -> argon.v1.Kind
-	2,  // 13: argon.v1.refers_to:type_name -> argon.v1.Reference
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	12, // [12:14] is the sub-list for extension type_name
-	3,  // [3:12] is the sub-list for extension extendee
+	5,  // 12: argon.v1.default_value:extendee -> google.protobuf.FieldOptions
+	5,  // 13: argon.v1.needs_host_access:extendee -> google.protobuf.FieldOptions
+	1,  // 14: argon.v1.kind:type_name -> argon.v1.Kind
+	2,  // 15: argon.v1.refers_to:type_name -> argon.v1.Reference
+	6,  // 16: argon.v1.needs_host_access:type_name -> argon.v1.HostAccess
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	14, // [14:17] is the sub-list for extension type_name
+	3,  // [3:14] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name
 }
 
@@ -443,7 +475,7 @@ func file_argon_v1_rules_proto_init() {
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   2,
-			NumExtensions: 9,
+			NumExtensions: 11,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

@@ -14,8 +14,8 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/apps"
 )
 
 const (
@@ -90,7 +90,7 @@ func (s *service) setResources() {
 	s.template.MemoryBytes = wholeMiB(cmp.Or(limits.MemoryBytes, s.MemLimit))
 	c.ShmBytes = uint64(s.ShmSize)
 	if pids := cmp.Or(limits.Pids, s.PidsLimit); pids < 0 {
-		c.PidsLimit = apps.MaxPidsLimit
+		c.PidsLimit = schema.LimitsAt(c, "pids_limit").GetUint32().GetLte()
 	} else {
 		c.PidsLimit = s.uint32(s.key("pids_limit"), pids)
 	}

@@ -4,11 +4,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/runopts"
@@ -39,7 +42,7 @@ func SpecOf(r catalog.Record) *argonv1.MachineSpec {
 // NeedsOf returns the host features without which a machine or an app cannot run.
 func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	spec := SpecOf(r)
-	needs = spoofingNeeds(st, spec)
+	needs = append(spoofingNeeds(st, spec), declaredNeeds(spec)...)
 	for _, p := range spec.GetPorts() {
 		needs = append(needs, portNeeds(r.(record.Workload), p)...)
 	}
@@ -50,9 +53,6 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
 		}
 		return needs
-	}
-	if spec.GetCpuset() != "" {
-		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CPU_PINNING, "pinning to CPUs " + spec.GetCpuset()})
 	}
 	if page := spec.GetHugePageBytes(); page != 0 {
 		needs = append(needs, Need{
@@ -74,6 +74,21 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	}
 	return needs
 }
+
+// declaredNeeds returns the needs that the schema declares. The others depend on a field's value or on the cluster.
+func declaredNeeds(spec *argonv1.MachineSpec) (needs []Need) {
+	m := &argonv1.Machine{Spec: spec}
+	for _, f := range restrictedFields() {
+		if f.IsSet(m) {
+			needs = append(needs, Need{schema.HostAccess(f), f.JSONName() + " " + f.Text(m)})
+		}
+	}
+	return needs
+}
+
+var restrictedFields = sync.OnceValue(func() []schema.Field {
+	return schema.Fields(&argonv1.Machine{}, func(f protoreflect.FieldDescriptor) bool { return schema.HostAccess(f) != 0 })
+})
 
 // portNeeds returns the ways in which a published port could pose as a service of the servers.
 func portNeeds(w record.Workload, p *argonv1.PublishedPort) (needs []Need) {

@@ -128,16 +128,6 @@ func editApp(cmd *cobra.Command, args []string, flags *appFlags, remove *removeF
 	return nil
 }
 
-// networkNamesByID maps the ID of each network to its name.
-func networkNamesByID(ctx context.Context, c *client.Client) (map[string]string, error) {
-	list, err := client.List[*argonv1.Network](ctx, c, "", nil)
-	names := map[string]string{}
-	for _, v := range list {
-		names[v.GetMeta().GetId()] = v.GetMeta().GetName()
-	}
-	return names, err
-}
-
 // AwaitVolumeGrowth waits until an app's volumes have grown to their new sizes. It considers only
 // the volumes whose size differs from the one in the "before" list. It returns an error if a resize
 // fails. The controller starts these resizes automatically.

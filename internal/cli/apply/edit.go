@@ -66,7 +66,7 @@ func standardKind(name string) (string, error) {
 func edit(ctx context.Context, sess *session.Session, c *client.Client, r schema.Object) error {
 	before, err := apply.Encode(r, apply.Directives{})
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: use `argon %s set`", err, schema.KindOf(r))
 	}
 	file, err := os.CreateTemp("", "argon-edit-*.yaml")
 	if err != nil {
@@ -120,6 +120,10 @@ func replace(
 		return err
 	}
 	sess.Warn(res.GetWarnings())
+	if now := schema.Unwrap(res.GetResource()); schema.EqualAt(old, now, "meta.last_change") {
+		fmt.Fprintln(sess.Out, documents[0], "unchanged: the edit has no effect")
+		return nil
+	}
 	fmt.Fprintln(sess.Out, documents[0], "updated")
 	return nil
 }

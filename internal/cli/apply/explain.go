@@ -7,13 +7,13 @@ import (
 	"io"
 	"strings"
 
-	"buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -57,9 +57,15 @@ func explain(w io.Writer, subject string) error {
 	if wanted == "" {
 		add(name, proto.MessageName(r))
 	}
-	visitFields(schema.Spec(r).ProtoReflect().Descriptor(), schema.SpecPath, func(path string, f protoreflect.FieldDescriptor) {
+	spec, defaults := schema.SetDefaults(schema.Spec(r).ProtoReflect().New().Interface()), map[protoreflect.FullName]string{}
+	for _, path := range schema.PopulatedPaths(spec.ProtoReflect(), "") {
+		f, value := schema.At(spec, path)
+		defaults[f.FullName()] = schema.FormatValue(f, value)
+	}
+	visitFields(spec.ProtoReflect().Descriptor(), schema.SpecPath, func(path string, f protoreflect.FieldDescriptor) {
 		if wanted == "" || strings.HasPrefix(path+".", wanted+".") {
-			add(fmt.Sprintf("%s (%s)", path, strings.Join(append([]string{typeOf(f)}, rulesOf(f)...), ", ")), f.FullName())
+			rules := append([]string{typeOf(f)}, rulesOf(f, defaults[f.FullName()])...)
+			add(fmt.Sprintf("%s (%s)", path, strings.Join(rules, ", ")), f.FullName())
 		}
 	})
 	if len(entries) == 0 {
@@ -69,9 +75,13 @@ func explain(w io.Writer, subject string) error {
 	return err
 }
 
+// visitFields visits the fields that a document can have.
 func visitFields(m protoreflect.MessageDescriptor, path string, visit func(string, protoreflect.FieldDescriptor)) {
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
+		if schema.IsInputOnly(f) || schema.IsVMOnly(f) && path != schema.SpecPath {
+			continue
+		}
 		visit(path+"."+f.JSONName(), f)
 		if isObject(f) {
 			visitFields(f.Message(), path+"."+f.JSONName(), visit)
@@ -101,21 +111,24 @@ func typeOf(f protoreflect.FieldDescriptor) string {
 	return name
 }
 
-func rulesOf(f protoreflect.FieldDescriptor) (rules []string) {
+func rulesOf(f protoreflect.FieldDescriptor, byDefault string) (rules []string) {
 	add := func(applies bool, rule ...any) {
 		if applies {
 			rules = append(rules, fmt.Sprint(rule...))
 		}
 	}
-	limits := proto.GetExtension(f.Options(), validate.E_Field).(*validate.FieldRules)
+	limits := schema.Limits(f)
 	add(schema.RefersTo(f) != nil, "names a ", schema.Noun(schema.RefersTo(f).GetKind()))
 	add(limits.GetRequired(), "required")
-	add(limits.GetUint32().HasLte(), limits.GetUint32().GetGte(), " to ", limits.GetUint32().GetLte())
+	add(schema.Range(f) != "", schema.Range(f))
 	add(limits.GetString().HasMaxBytes(), "at most ", limits.GetString().GetMaxBytes(), " bytes")
 	add(limits.GetRepeated().HasMaxItems(), "at most ", limits.GetRepeated().GetMaxItems())
-	add(schema.IsComputed(f), "chosen by Argon if empty")
+	add(byDefault != "", "default ", byDefault)
+	add(byDefault == "" && schema.IsComputed(f), "chosen by Argon if empty")
 	add(schema.IsImmutable(f), "immutable")
 	add(schema.IsCreateOnly(f), "only at creation")
+	add(schema.NeedsStop(f), "changed only while stopped")
+	add(schema.HostAccess(f) != 0, "needs the host access ", record.FormatEnum(schema.HostAccess(f)))
 	add(schema.IsSecret(f), "secret")
 	return rules
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 const goalRemoved = "removed"
@@ -57,9 +58,14 @@ that was rolled back. A wait for the value of a field ignores failures.`,
 
 func wait(ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.WatchResourcesRequest, goal string) error {
 	subject, state := schema.Noun(req.GetKind())+" "+req.GetName(), "no response"
-	progress := sess.StartProgress(subject)
+	progress, lastMissed := sess.StartProgress(subject), time.Now()
 	err := watch.Until(ctx, c.Resources.WatchResources, req, func(res *argonv1.WatchResourcesResponse) (_ bool, err error) {
-		state, err = remaining(schema.Unwrap(res.GetResources()[0]), goal)
+		r := schema.Unwrap(res.GetResources()[0])
+		if state, err = remaining(r, goal); state != "" {
+			lastMissed = time.Now()
+		} else if isRecent(schema.Condition(r, goal).GetSince().AsTime()) && isRecent(lastMissed) { // The clocks may differ.
+			state = "just started"
+		}
 		progress.Set(subject + ": " + state)
 		return state == "", err
 	})
@@ -74,6 +80,8 @@ func wait(ctx context.Context, sess *session.Session, c *client.Client, req *arg
 	fmt.Fprintf(sess.Out, "%s: %s\n", subject, goal)
 	return nil
 }
+
+func isRecent(t time.Time) bool { return time.Since(t) < appplan.MinHealthyTime }
 
 // remaining describes a resource that has yet to reach a goal. It returns "" once the resource has reached it.
 func remaining(r schema.Object, goal string) (string, error) {

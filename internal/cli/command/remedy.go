@@ -35,7 +35,6 @@ var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_CANCEL_MIGRATION:       "cancel the migration with `argon machine migrate {name} --cancel`",
 	argonv1.RemedyAction_REMEDY_ACTION_INSERT_MEDIUM:          "insert an image with `argon machine {arg} insert {name} IMAGE`",
 	argonv1.RemedyAction_REMEDY_ACTION_DETACH_VOLUME:          "detach the volume with `argon machine set {name} --detach {arg}`",
-	argonv1.RemedyAction_REMEDY_ACTION_LEAVE_NETWORK:          "use `argon machine network rm {name} {arg}`",
 	argonv1.RemedyAction_REMEDY_ACTION_CHANGE_ADDRESS:         "change the machine's address with `argon machine network set {name} {arg},ip=IP`",
 	argonv1.RemedyAction_REMEDY_ACTION_SCALE:                  "scale the app with `argon app scale {name} INSTANCES`",
 	argonv1.RemedyAction_REMEDY_ACTION_ALLOW_MESSAGING:        "allow membership with `argon app update {name} --allow-messaging {arg}`",

@@ -18,7 +18,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 	spec := &argonv1.ImageSpec{}
 	cmd := &cobra.Command{
 		Use:   "set NAME",
-		Short: "Change an image's replica count",
+		Short: "Change an image's replica count or protection",
 		Long: `Changes the number of replicas of an image; the default is 2. Replicas are added
 and removed in the background. A server whose volumes read from the image always
 keeps its replica.`,
@@ -28,10 +28,12 @@ keeps its replica.`,
 	}
 	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "number of replicas of the image: 1, 2 or 3")
-	cmd.MarkFlagsOneRequired("replicas")
+	cliflag.AddProtectionChange(cmd)
+	cmd.MarkFlagsOneRequired("replicas", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&spec.Replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Set[*argonv1.Image](ctx, c, &client.Change{Name: args[0], Spec: spec})
+		change := &client.Change{Name: args[0], Spec: spec, DeletionProtection: cliflag.ProtectionChange(cmd)}
+		res, err := client.Set[*argonv1.Image](ctx, c, change)
 		if err != nil {
 			return err
 		}

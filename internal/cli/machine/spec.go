@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -119,11 +120,15 @@ func (s *specFlags) fields() []specField {
 			m.Firmware, err = cliflag.ParseEnum[argonv1.Firmware](s.firmware, "bios or uefi")
 			return err
 		}},
-		{"networks", "networks", put(func(m *argonv1.MachineSpec) {
+		{"networks", "networks", func(m *argonv1.MachineSpec) error {
+			if s.networks == 0 {
+				return errors.New("a machine needs at least one NIC")
+			}
 			for range s.networks {
 				m.Networks = append(m.Networks, &argonv1.NetworkInterface{})
 			}
-		})},
+			return nil
+		}},
 		{"stop-timeout", "stop_timeout", func(m *argonv1.MachineSpec) (err error) {
 			m.StopTimeout, err = cliflag.WholeSeconds(s.stopTimeout)
 			return err

@@ -41,7 +41,7 @@ data beyond the new end would be lost.`,
 		return nil
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Name, req.Spec = args[0], &argonv1.VolumeSpec{SizeBytes: size.Bytes}
+		req.Name, req.Spec, req.Fields = args[0], &argonv1.VolumeSpec{SizeBytes: size.Bytes}, []string{"size_bytes"}
 		res, err := session.Set[*argonv1.Volume](ctx, sess, c, "resizing volume "+req.Name, req)
 		if err != nil {
 			return err

@@ -133,7 +133,8 @@ func Columns(sess *session.Session) []output.Column[*argonv1.Volume] {
 			if isExternal(v) {
 				return output.Plain("ceph:" + v.GetStatus().GetStore())
 			}
-			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetStatus())), v.GetSpec().GetReplicas()))
+			wanted := cmp.Or(int(v.GetSpec().GetReplicas()), len(v.GetStatus().GetReplicas())) // It may be leaving the mirror.
+			return output.Plain(fmt.Sprintf("%d/%d", len(record.InSyncSet(v.GetStatus())), wanted))
 		}},
 		{Name: "attached", Value: func(v view) output.Cell {
 			switch at := v.GetStatus().GetAttachment(); {

@@ -27,9 +27,6 @@ import (
 // This file creates the networks, images and secrets that a workload needs. It never changes an
 // object that something else may use.
 
-// kindAppImage is the kind of a reference to a container image. See reference.All.
-const kindAppImage = reference.AppImage
-
 func (r *restorer) createDependencies(ctx context.Context) error {
 	r.shared <- struct{}{}
 	defer func() { <-r.shared }()
@@ -130,7 +127,7 @@ func (r *restorer) newNetwork(ctx context.Context, saved *catalogv1.Network) err
 // createImage imports an image from the backup, unless the project has the same one.
 func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *catalogv1.Image) error {
 	use := func(id, name string) {
-		r.names[resource.Object{Kind: kindAppImage, Name: saved.GetMeta().GetId()}] = id
+		r.names[resource.Object{Kind: reference.AppImage, Name: saved.GetMeta().GetId()}] = id
 		r.names[resource.Object{Kind: catalog.KindImage, Name: saved.GetMeta().GetName()}] = name
 	}
 	for i := range st.Images.InProject() {
@@ -160,7 +157,8 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ca
 	}
 	staged.App.Tags = nil // An old image must not take the tags of a newer one.
 	return images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{
-		Name: name, Source: "backup " + r.backup.GetId(), Automatic: saved.GetAutomatic(),
+		Name: name, Source: "backup " + r.backup.GetId(),
+		Automatic: saved.GetAutomatic() && !saved.GetMeta().GetDeletionProtection(),
 	}, staged)
 }
 

@@ -10,7 +10,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // This file converts start settings. It only reports CPU pinning, huge pages and host devices,
@@ -47,7 +48,9 @@ func (m *Machine) readProxmoxStartup(text string) {
 	}
 	order, ordered := fields["order"]
 	up, down := time.Duration(fields["up"])*time.Second, time.Duration(fields["down"])*time.Second
-	if order > hardware.MaxStartOrder || max(up, down) > hardware.MaxStartDelay || up > 0 && !ordered {
+	maxOrder := schema.LimitsAt(&argonv1.MachineSpec{}, "start_order").GetUint32().GetLte()
+	maxDelay := schema.LimitsAt(&argonv1.MachineSpec{}, "start_delay").GetDuration().GetLte().AsDuration()
+	if order > uint64(maxOrder) || max(up, down) > maxDelay || up > 0 && !ordered {
 		m.note("startup setting %.60q is not imported: use --start-order, --start-delay and --stop-timeout", text)
 		return
 	}

@@ -77,7 +77,7 @@ func checkBindings(bindings ...*argonv1.RoleBinding) error {
 	seen := map[string]bool{}
 	for _, b := range bindings {
 		switch {
-		case b.GetRole() == authz.None || !resource.IsKnownEnum(b.GetRole()):
+		case b.GetRole() == authz.None:
 			return resource.Invalidf("invalid role (want viewer, operator, editor or admin)")
 		case b.GetCluster() == (b.GetProject() != ""):
 			return resource.Invalidf("a role applies either to one project or to the cluster")

@@ -24,6 +24,7 @@ import (
 // Machine returns the public form of a machine or an instance.
 func Machine(st *catalog.State, m *catalogv1.Machine) *argonv1.Machine {
 	out := resource.Present(st, &argonv1.Machine{Status: machineStatus(st, m)}, m, MachineSpec(st, m))
+	out.Meta.Revision = max(m.GetMeta().GetRevision(), OwnDisk(st, m).GetMeta().GetRevision()) // See Write.CheckRevision.
 	pending, failure := machineProgress(st, m, out.GetStatus())
 	schema.SetConditions(out, pending, failure)
 	return out
@@ -76,12 +77,20 @@ func MachineSpec(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineSpec {
 		}
 		switch v.GetMedium() {
 		case argonv1.Medium_MEDIUM_CD:
-			s.Cd = imageOf(st, v)
+			s.Cd = imageOfMedium(st, v)
 		case argonv1.Medium_MEDIUM_FLOPPY:
-			s.Floppy = imageOf(st, v)
+			s.Floppy = imageOfMedium(st, v)
 		}
 	}
 	return s
+}
+
+// imageOfMedium is like imageOf, but also finds the image of a medium that was cloned with its machine.
+func imageOfMedium(st *catalog.State, v *catalogv1.Volume) string {
+	for v != nil && v.GetImageId() == "" {
+		v = st.Volumes.Get(v.GetBase().GetVolumeId())
+	}
+	return imageOf(st, v)
 }
 
 // OwnDisk returns the first disk that was created with a machine, or nil.

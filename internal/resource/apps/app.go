@@ -63,7 +63,7 @@ func applySpec(st *catalog.State, app *catalogv1.App, spec *argonv1.AppSpec, now
 	if app.GetSpec().GetSingleton() && !old.GetSingleton() {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
-			resource.Object{Kind: "app", Name: app.GetMeta().GetName()})
+			resourceOf(app))
 	}
 	// Scaling an app must not roll out a version of a secret from which the app was rolled back.
 	if unchanged := withSecretVersions(st, app.GetSpec(), spec); appplan.SameInstances(old, unchanged) {

@@ -29,7 +29,7 @@ const (
 
 // appBus fills in the fixed settings of a bus, and validates an app's messaging group.
 func appBus(_ *catalog.State, app *catalogv1.App) error {
-	s, c, is := app.GetSpec(), app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
+	s, c, is := app.GetSpec(), app.GetSpec().GetTemplate().GetContainer(), resourceOf(app)
 	if c.GetMessagingGroup() != "" {
 		if err := resource.CheckName("messaging group", c.GetMessagingGroup()); err != nil {
 			return err
@@ -56,7 +56,7 @@ func appBus(_ *catalog.State, app *catalogv1.App) error {
 	v := s.GetVolumes()[0]
 	v.Name, v.Path, v.SizeBytes = "bus-"+app.GetMeta().GetName(), busData, cmp.Or(v.GetSizeBytes(), busSize)
 	c.Command, c.ReadOnly = []string{bus.BinaryPath, "bus", "run", busData}, true
-	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", cmp.Or(s.GetTemplate().GetMemoryBytes(), defaultInstanceMemory)/100*busMemory)}
+	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", s.GetTemplate().GetMemoryBytes()/100*busMemory)}
 	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
 	if overridesBus(given, s) {
 		return resource.Invalidf("%s: a message bus's command, environment, health check, volume name and mount path are fixed: omit them", is)

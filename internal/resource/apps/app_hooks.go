@@ -3,7 +3,6 @@ package apps
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,15 +12,12 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-const (
-	maxHookBytes                   = 16 << 10
-	minHookTimeout, maxHookTimeout = time.Second, time.Hour
-)
+const maxHookBytes = 16 << 10
 
 // checkBackupHooks validates an app's backup hooks, and drops an empty message.
 func checkBackupHooks(st *catalog.State, app *catalogv1.App) error {
 	is, hooks := resourceOf(app), app.GetSpec().GetBackupHooks()
-	switch timeout := hooks.GetTimeout().AsDuration(); {
+	switch {
 	case proto.Size(hooks) == 0:
 		app.Spec.BackupHooks = nil
 	case tenancy.IsBuiltIn(app.GetSpec().GetTemplate()):
@@ -32,8 +28,6 @@ func checkBackupHooks(st *catalog.State, app *catalogv1.App) error {
 		return resource.Invalidf("%s: the backup hooks take %d bytes (limit %d)", is, proto.Size(hooks), maxHookBytes)
 	case invalidCommand(hooks.GetBefore()) || invalidCommand(hooks.GetAfter()):
 		return resource.Invalidf("%s: invalid backup hook: the command is empty or contains a NUL byte", is)
-	case timeout != 0 && (timeout < minHookTimeout || timeout > maxHookTimeout):
-		return resource.Invalidf("%s: invalid backup hook timeout %v (want %v to %v)", is, timeout, minHookTimeout, maxHookTimeout)
 	case !proto.Equal(hooks, st.Apps.Get(app.GetMeta().GetId()).GetSpec().GetBackupHooks()) && losingDevices(st, app):
 		return resource.Errorf(resource.ReasonBusy,
 			"%s still has instances with devices of their servers: change the backup hooks after the update", is)

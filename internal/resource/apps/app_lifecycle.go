@@ -1,14 +1,10 @@
 package apps
 
 import (
-	"cmp"
-	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -21,12 +17,6 @@ import (
 // This file validates health checks, the update order, dependencies, and volumes that a job shares
 // with another app.
 
-const (
-	maxDependencies  = 64
-	minProbeDuration = time.Millisecond
-	maxProbeDuration = 24 * time.Hour
-)
-
 func checkHealth(st *catalog.State, is resource.Object, c *argonv1.Container) error {
 	h := c.GetHealth()
 	switch path := h.GetHttpPath(); {
@@ -38,27 +28,18 @@ func checkHealth(st *catalog.State, is resource.Object, c *argonv1.Container) er
 		return resource.Invalidf("%s: invalid health check (want only one of HTTP, port or command)", is)
 	case len(h.GetCommand()) > 0 && h.GetCommand()[0] == "":
 		return resource.Invalidf("%s: invalid health check: the command is empty", is)
-	case h.GetPort() > math.MaxUint16 || path != "" && h.GetPort() == 0:
+	case path != "" && h.GetPort() == 0:
 		return resource.Invalidf("%s: invalid health check port %d (want 1 to 65535)", is, h.GetPort())
 	case path != "" && !strings.HasPrefix(path, "/"):
 		return resource.Invalidf("%s: invalid health check path %q (want a path that starts with /)", is, path)
 	case !appplan.HasProbe(h) && appplan.HealthCheck(st, c, false) == nil:
 		return resource.Invalidf("%s: invalid health check: the image has no HEALTHCHECK, so an HTTP, port or command probe is required", is)
 	}
-	check := func(name string, d *durationpb.Duration) error {
-		if v := d.AsDuration(); v != 0 && (v < minProbeDuration || v > maxProbeDuration) {
-			return resource.Invalidf("%s: invalid health check %s %v (want %v to %v)", is, name, v, minProbeDuration, maxProbeDuration)
-		}
-		return nil
-	}
-	return cmp.Or(check("interval", h.GetInterval()), check("timeout", h.GetTimeout()),
-		check("start period", h.GetStartPeriod()), check("start interval", h.GetStartInterval()))
+	return nil
 }
 
 func checkUpdateOrder(_ *catalog.State, app *catalogv1.App) error {
 	switch order := app.GetSpec().GetUpdateOrder(); {
-	case !resource.IsKnownEnum(order):
-		return resource.Invalidf("%s: invalid update order %d (want start-first or stop-first)", resourceOf(app), order)
 	case order != argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED && app.GetSpec().GetJob() != nil:
 		return resource.Invalidf("%s: a job has no rolling updates: remove the update order", resourceOf(app))
 	case order == argonv1.UpdateOrder_UPDATE_ORDER_START_FIRST:
@@ -71,19 +52,12 @@ func checkUpdateOrder(_ *catalog.State, app *catalogv1.App) error {
 
 func checkDependencies(st *catalog.State, app *catalogv1.App) error {
 	is, list := resourceOf(app), app.GetSpec().GetDependsOn()
-	if len(list) > maxDependencies {
-		return resource.Invalidf("%s: too many dependencies: %d (limit %d)", is, len(list), maxDependencies)
-	}
 	for i, d := range list {
 		if err := resource.CheckName("dependency", d.GetApp()); err != nil {
 			return err
 		}
-		switch {
-		case listsApp(list[:i], d.GetApp()):
+		if listsApp(list[:i], d.GetApp()) {
 			return resource.Invalidf("%s: dependency %s is listed twice", is, d.GetApp())
-		case !resource.IsKnownEnum(d.GetCondition()):
-			return resource.Invalidf("%s: invalid condition %d for dependency %s (want started, healthy or completed)",
-				is, d.GetCondition(), d.GetApp())
 		}
 	}
 	if cycle := appplan.DependencyCycle(st, app); cycle != nil {

@@ -9,10 +9,10 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -30,16 +31,17 @@ import (
 // This file validates app specs and fills in defaults.
 
 const (
-	maxInstances               = appplan.MaxInstances
-	defaultInstanceMemory      = 256 * resource.MiB
-	minInstanceMemory          = 4 * resource.MiB
-	defaultInstanceStopTimeout = 10 * time.Second
+	maxInstances      = appplan.MaxInstances
+	minInstanceMemory = 4 * resource.MiB
 )
 
 // Validate returns an error if an app's spec is invalid or refers to a missing object. Every stored app
 // passes, because Validate omits the conditions that hold only when a spec is written, such as free
 // capacity. It performs no I/O and modifies neither argument.
 func Validate(st *catalog.State, app *catalogv1.App) error {
+	if err := standard.CheckLimits(app.GetSpec()); err != nil {
+		return resource.Invalidf("%s: %w", resourceOf(app), err)
+	}
 	return resolveSpec(st.InProjectOf(app), proto.CloneOf(app))
 }
 
@@ -55,15 +57,8 @@ func planSpec(st *catalog.State, app *catalogv1.App) error {
 
 // resolveSpec fills in the defaults of an app's spec and validates it.
 func resolveSpec(st *catalog.State, app *catalogv1.App) error {
-	if app.Spec == nil {
-		app.Spec = &argonv1.AppSpec{}
-	}
-	if app.Spec.Template == nil {
-		app.Spec.Template = &argonv1.MachineSpec{}
-	}
-	if app.Spec.Template.Container == nil {
-		app.Spec.Template.Container = &argonv1.Container{}
-	}
+	app.Spec = schema.SetDefaults(cmp.Or(app.GetSpec(), &argonv1.AppSpec{}))
+	app.Spec.Template.Container = cmp.Or(app.GetSpec().GetTemplate().GetContainer(), &argonv1.Container{})
 	return runSteps(st, app,
 		machines.RejectMachineSettings, checkUpdatePolicy, checkDependencies, appBus, checkUpdateOrder,
 		checkBackupHooks, checkJoinConsent, checkGroupMembers, resolveAppImage, checkInstanceSettings,
@@ -92,7 +87,7 @@ func asAppError(app *catalogv1.App, err error) error {
 }
 
 func resolveAppImage(st *catalog.State, app *catalogv1.App) error {
-	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
+	c, is := app.GetSpec().GetTemplate().GetContainer(), resourceOf(app)
 	if c.GetBus() || record.IsShare(app) || c.GetServerMount() != nil {
 		return nil
 	}
@@ -125,11 +120,7 @@ func resolveAppImage(st *catalog.State, app *catalogv1.App) error {
 func checkInstanceSettings(_ *catalog.State, app *catalogv1.App) error {
 	s, name := app.GetSpec(), app.GetMeta().GetName()
 	c := s.GetTemplate()
-	c.MemoryBytes = cmp.Or(c.GetMemoryBytes(), defaultInstanceMemory)
-	if c.GetStopTimeout().AsDuration() == 0 {
-		c.StopTimeout = durationpb.New(defaultInstanceStopTimeout)
-	}
-	switch stop := c.GetStopTimeout().AsDuration(); {
+	switch {
 	case s.GetEverywhere() && (s.GetInstances() > 0 || s.GetSingleton()):
 		return resource.Invalidf("app %s: running on every server cannot be combined with an instance count or singleton mode", name)
 	case s.GetSingleton() && s.GetInstances() > 1:
@@ -139,26 +130,14 @@ func checkInstanceSettings(_ *catalog.State, app *catalogv1.App) error {
 			name, s.GetInstances(), s.GetMinAvailable())
 	case s.GetInstances() > maxInstances:
 		return resource.Invalidf("app %s: too many instances: %d (limit %d)", name, s.GetInstances(), maxInstances)
-	case c.GetMemoryBytes()%resource.MiB != 0 || c.GetMemoryBytes() < minInstanceMemory || c.GetMemoryBytes() > machines.MaxMemory:
-		return resource.Invalidf("app %s: invalid instance memory %s (want %s to %s, in whole MiB)",
-			name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory),
-			humanize.IBytes(machines.MaxMemory))
-	case c.GetCpus() > machines.MaxCPUs:
-		return resource.Invalidf("app %s: too many CPUs per instance: %d (limit %d)", name, c.GetCpus(), machines.MaxCPUs)
-	case c.GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_UNSPECIFIED && !resource.IsKnownEnum(c.GetRebalance()):
-		return resource.Invalidf("app %s: invalid rebalance policy %d", name, c.GetRebalance())
-	case c.GetPriority() != argonv1.Priority_PRIORITY_UNSPECIFIED && !resource.IsKnownEnum(c.GetPriority()):
-		return resource.Invalidf("app %s: invalid priority %d", name, c.GetPriority())
-	case !resource.IsKnownEnum(c.GetOnFailure()):
-		return resource.Invalidf("app %s: invalid failover policy %d (want restart or stay)", name, c.GetOnFailure())
-	case stop < machines.MinStopTimeout || stop > machines.MaxStopTimeout:
-		return resource.Invalidf("app %s: invalid stop timeout %v (want %v to %v)",
-			name, stop, machines.MinStopTimeout, machines.MaxStopTimeout)
+	case c.GetMemoryBytes()%resource.MiB != 0 || c.GetMemoryBytes() < minInstanceMemory:
+		return resource.Invalidf("app %s: invalid instance memory %s (want at least %s, in whole MiB)",
+			name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory))
 	}
 	if err := cmp.Or(resource.CheckZone(s.GetZone()), checkJob(app)); err != nil {
 		return err
 	}
-	return machines.CheckLimits(name, machines.MaxCPUs, c.GetLimits())
+	return machines.CheckCPULimit(name, machines.MaxCPUs(), c.GetLimits())
 }
 
 func checkJob(app *catalogv1.App) error {
@@ -223,7 +202,7 @@ func resolveAppNetworks(st *catalog.State, app *catalogv1.App) error {
 }
 
 func checkAppVolumes(_ *catalog.State, app *catalogv1.App) error {
-	s, is := app.GetSpec(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
+	s, is := app.GetSpec(), resourceOf(app)
 	if err := machines.CheckMounts(is, s.GetVolumes()); err != nil {
 		return err
 	}
@@ -261,9 +240,12 @@ func checkVolumesAvailable(st *catalog.State, app *catalogv1.App) error {
 }
 
 func CheckAppContainer(st *catalog.State, app *catalogv1.App) error {
-	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
-	if err := cmp.Or(machines.CheckEnvironment(is, c), checkContainerLimits(is, c), checkRunOptions(is, app.GetSpec())); err != nil {
+	c, is := app.GetSpec().GetTemplate().GetContainer(), resourceOf(app)
+	if err := cmp.Or(machines.CheckEnvironment(is, c), checkRunOptions(is, app.GetSpec())); err != nil {
 		return err
+	}
+	if n := c.GetWritableLayerBytes(); n%resource.MiB != 0 {
+		return resource.Invalidf("%s: invalid writable layer size of %d bytes (want whole MiB)", is, n)
 	}
 	return checkHealth(st, is, c)
 }
@@ -274,7 +256,7 @@ func checkAppFits(st *catalog.State, app *catalogv1.App) error {
 		len(appplan.Slots(st, app)) == 0 && !app.GetSpec().GetEverywhere() {
 		return nil
 	}
-	is := resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
+	is := resourceOf(app)
 	if app.GetSpec().GetEverywhere() && len(appplan.Slots(st, app)) == 0 {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: no server matches the required zone and labels", is)
 	}

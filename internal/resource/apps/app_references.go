@@ -9,7 +9,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -24,8 +23,6 @@ func guardReferences(_ context.Context, w standard.Write, old, app *catalogv1.Ap
 	}
 	holdGroupOwner(st, app, txn)
 	guardImage(st, app, txn)
-	machines.GuardSecrets(st, app.GetSpec().GetTemplate(), txn)
-	machines.GuardShares(st, app.GetSpec().GetTemplate(), txn)
 	return nil
 }
 

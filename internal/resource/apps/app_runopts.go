@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -28,16 +27,8 @@ import (
 
 // This file validates the container options that correspond to flags of `docker run`.
 
-const (
-	// maxOptionEntries limits the length of each list of runtime options.
-	maxOptionEntries = 128
-	// maxTmpfsBytes limits the size of a tmpfs, including /dev/shm.
-	maxTmpfsBytes = 1 << 44
-	// maxDNSServers leaves one of the three entries of resolv.conf(5) for the network's resolver.
-	maxDNSServers = 2
-	// maxUTSName is the kernel's limit on host and domain names, and maxDNSName that of RFC 1035.
-	maxUTSName, maxDNSName = 64, 253
-)
+// maxUTSName is the kernel's limit on host and domain names, and maxDNSName that of RFC 1035.
+const maxUTSName, maxDNSName = 64, 253
 
 var (
 	// dnsName allows underscores, as Docker does.
@@ -52,14 +43,13 @@ func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 	c := s.GetTemplate().GetContainer()
 	err := cmp.Or(
 		checkProcess(c), checkDNS(c), checkShareIsolation(s.GetTemplate()), checkMountTargets(s),
-		checkTmpfsSize("/dev/shm", c.GetShmBytes()),
-		checkList("added capabilities", c.GetCapabilities(), nil, runopts.CheckAddCapability),
-		checkList("dropped capabilities", c.GetDropCapabilities(), nil, runopts.CheckDropCapability),
-		checkList("additional groups", c.GetAdditionalGroups(), nil, func(g string) error { return checkAccount("group", g) }),
-		checkList("tmpfs mounts", c.GetTmpfs(), nil, checkTmpfs),
-		checkList("ulimits", c.GetUlimits(), (*argonv1.Ulimit).GetName, checkUlimit),
-		checkList("devices", c.GetDevices(), deviceTarget, checkDevice),
-		checkList("sysctls", slices.Sorted(maps.Keys(c.GetSysctls())), nil, func(name string) error {
+		checkEach(c.GetCapabilities(), runopts.CheckAddCapability),
+		checkEach(c.GetDropCapabilities(), runopts.CheckDropCapability),
+		checkEach(c.GetAdditionalGroups(), func(g string) error { return checkAccount("group", g) }),
+		checkEach(c.GetTmpfs(), checkTmpfs),
+		checkEach(c.GetUlimits(), checkUlimit), checkUnique("ulimits", c.GetUlimits(), (*argonv1.Ulimit).GetName),
+		checkEach(c.GetDevices(), checkDevice), checkUnique("devices", c.GetDevices(), deviceTarget),
+		checkEach(slices.Sorted(maps.Keys(c.GetSysctls())), func(name string) error {
 			return runopts.CheckSysctl(name, c.GetSysctls()[name])
 		}),
 	)
@@ -69,17 +59,18 @@ func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 	return nil
 }
 
-// checkList validates the length and the entries of a list. If key is not nil, the keys of the
-// entries must be unique.
-func checkList[T any](what string, list []T, key func(T) string, check func(T) error) error {
-	if len(list) > maxOptionEntries {
-		return fmt.Errorf("too many %s: %d (limit %d)", what, len(list), maxOptionEntries)
-	}
-	for i, entry := range list {
+func checkEach[T any](list []T, check func(T) error) error {
+	for _, entry := range list {
 		if err := check(entry); err != nil {
 			return err
 		}
-		if key != nil && slices.ContainsFunc(list[:i], func(other T) bool { return key(other) == key(entry) }) {
+	}
+	return nil
+}
+
+func checkUnique[T any](what string, list []T, key func(T) string) error {
+	for i, entry := range list {
+		if slices.ContainsFunc(list[:i], func(other T) bool { return key(other) == key(entry) }) {
 			return fmt.Errorf("duplicate %s: %s", what, key(entry))
 		}
 	}
@@ -172,13 +163,6 @@ func checkTmpfs(t *argonv1.TmpfsMount) error {
 	if _, err := runopts.ParseMode(cmp.Or(t.GetMode(), "0"), 0o7777); err != nil {
 		return fmt.Errorf("tmpfs %s: %w", t.GetPath(), err)
 	}
-	return checkTmpfsSize(t.GetPath(), t.GetSizeBytes())
-}
-
-func checkTmpfsSize(at string, bytes uint64) error {
-	if bytes > maxTmpfsBytes {
-		return fmt.Errorf("invalid size %s for %s (want at most %s)", humanize.IBytes(bytes), at, humanize.IBytes(maxTmpfsBytes))
-	}
 	return nil
 }
 
@@ -216,9 +200,6 @@ func checkDevice(d *argonv1.ContainerDevice) error {
 }
 
 func checkDNS(c *argonv1.Container) error {
-	if n := len(c.GetDnsServers()); n > maxDNSServers {
-		return fmt.Errorf("too many DNS servers: %d (limit %d)", n, maxDNSServers)
-	}
 	var errHost, errDomain error
 	if name := c.GetHostname(); name != "" {
 		errHost = checkDNSName("host name", strings.ReplaceAll(name, "{instance}", "1000000"), maxUTSName)
@@ -228,12 +209,12 @@ func checkDNS(c *argonv1.Container) error {
 	}
 	return cmp.Or(
 		errHost, errDomain,
-		checkList("extra hosts", c.GetExtraHosts(), nil, checkHostEntry),
-		checkList("DNS servers", c.GetDnsServers(), nil, func(ip string) error { return checkIP("DNS server", ip) }),
-		checkList("DNS search domains", c.GetDnsSearch(), nil, func(d string) error {
+		checkEach(c.GetExtraHosts(), checkHostEntry),
+		checkEach(c.GetDnsServers(), func(ip string) error { return checkIP("DNS server", ip) }),
+		checkEach(c.GetDnsSearch(), func(d string) error {
 			return checkDNSName("DNS search domain", d, maxDNSName)
 		}),
-		checkList("DNS options", c.GetDnsOptions(), nil, checkDNSOption),
+		checkEach(c.GetDnsOptions(), checkDNSOption),
 	)
 }
 

@@ -1,6 +1,7 @@
 package apps
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 func TestInvalidRunOptions(t *testing.T) {
@@ -53,7 +55,7 @@ func TestInvalidRunOptions(t *testing.T) {
 		if err := prototext.Unmarshal([]byte(`volumes {path: "/data"} template {shares {} container {`+c.container+`}}`), s); err != nil {
 			t.Fatal(err)
 		}
-		if err := checkRunOptions(resource.Object{Kind: "app", Name: "a"}, s); err == nil || !strings.Contains(err.Error(), c.want) {
+		if err := cmp.Or(standard.CheckLimits(s), checkRunOptions(resource.Object{Kind: "app", Name: "a"}, s)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want an error with %q", c.container, err, c.want)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // resolveAppSecrets validates the reload signal and points the app at the latest version of each
 // secret that it uses.
 func resolveAppSecrets(st *catalog.State, app *catalogv1.App) error {
-	c, is := app.GetSpec().GetTemplate().GetContainer(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
+	c, is := app.GetSpec().GetTemplate().GetContainer(), resourceOf(app)
 	if _, err := signals.Number(c.GetReloadSignal()); err != nil {
 		return resource.Invalidf("%s: %v (want a signal such as SIGHUP)", is, err)
 	}

@@ -2,7 +2,6 @@ package apps
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
@@ -18,18 +17,10 @@ import (
 
 // This file validates app updates.
 
-const minUpdateDeadline, maxUpdateDeadline = time.Second, 7 * 24 * time.Hour
-
 func checkUpdatePolicy(_ *catalog.State, app *catalogv1.App) error {
-	s, is := app.GetSpec(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
-	deadline := appplan.UpdateDeadline(s)
-	switch {
-	case s.GetUpdateDeadline() != nil && !s.GetUpdateDeadline().IsValid(), deadline < minUpdateDeadline, deadline > maxUpdateDeadline:
-		return resource.Invalidf("%s: invalid update deadline %v (want %v to %v)", is, deadline, minUpdateDeadline, maxUpdateDeadline)
-	case !resource.IsKnownEnum(s.GetOnUpdateFailure()):
-		return resource.Invalidf("%s: invalid update failure action %d (want rollback or pause)", is, s.GetOnUpdateFailure())
-	case s.GetJob() != nil && (s.GetUpdateDeadline().AsDuration() != 0 ||
-		s.GetOnUpdateFailure() != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED):
+	s, is := app.GetSpec(), resourceOf(app)
+	if s.GetJob() != nil && (s.GetUpdateDeadline().AsDuration() != 0 ||
+		s.GetOnUpdateFailure() != argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED) {
 		return resource.Invalidf("%s: a job has no rolling updates: remove the update deadline and the update failure action", is)
 	}
 	return nil

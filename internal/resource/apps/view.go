@@ -62,6 +62,12 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 	}
 	pending, failure := progress(v)
 	schema.SetConditions(v, pending, failure)
+	ready := schema.Condition(v, schema.Ready)
+	for _, m := range instances {
+		if since := m.GetStatus().GetSince(); record.Running(m) && since.AsTime().After(ready.GetSince().AsTime()) {
+			ready.Since = proto.CloneOf(since)
+		}
+	}
 	return v
 }
 
@@ -78,6 +84,9 @@ func crashLoop(st *catalog.State, app *catalogv1.App) string {
 // progress returns the arguments of schema.SetConditions. A job is ready when it has completed or awaits its schedule.
 func progress(app *argonv1.App) (pending, failure string) {
 	s, job := app.GetStatus(), app.GetSpec().GetJob()
+	crashLooping := func(m *argonv1.Machine) bool {
+		return m.GetStatus().GetCrashes() > 1 && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED
+	}
 	placed := func(m *argonv1.Machine) bool { return m.GetStatus().GetAssignedServerId() != "" }
 	switch {
 	case s.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
@@ -89,8 +98,12 @@ func progress(app *argonv1.App) (pending, failure string) {
 	case job != nil && s.GetFailed() > 0:
 		return "", fmt.Sprintf("%d of %d tasks failed", s.GetFailed(), s.GetDesiredInstances())
 	case job != nil:
-	case s.GetUpdatePaused(), s.GetFailedUpdate().GetRolledBack():
+	case s.GetFailedUpdate().GetRolledBack():
+		return "", "update failed: " + s.GetFailedUpdate().GetReason() + "; the next update or restart clears this failure"
+	case s.GetUpdatePaused():
 		return "", "update failed: " + cmp.Or(s.GetFailedUpdate().GetReason(), s.GetProblem())
+	case !s.GetUpdating() && slices.ContainsFunc(s.GetInstances(), crashLooping):
+		return "", cmp.Or(s.GetProblem(), "an instance is in a crash loop")
 	case s.GetHealthy() != s.GetDesiredInstances() || len(s.GetInstances()) != int(s.GetDesiredInstances()):
 		return cmp.Or(appplan.Blocker(s), fmt.Sprintf("%d of %d instances healthy", s.GetHealthy(), s.GetDesiredInstances())), ""
 	case s.GetUpdating():

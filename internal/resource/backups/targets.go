@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/backup/target"
@@ -26,9 +27,6 @@ import (
 )
 
 const (
-	defaultMaxJobs        = 4
-	defaultVerifySchedule = "0 12 * * 0"
-	defaultPruneSchedule  = "0 10 * * *"
 	// minBandwidth keeps a job from holding its snapshots indefinitely.
 	minBandwidth = 64 << 10
 )
@@ -44,22 +42,15 @@ func (Targets) GenerateBackupKey(context.Context, *argonv1.GenerateBackupKeyRequ
 // TargetKind returns the rules of backup targets.
 func TargetKind() standard.Kind {
 	return standard.Rules[*catalogv1.BackupTarget, *argonv1.BackupTarget]{
-		Default: defaultTarget, Validate: validateTarget, Plan: planTarget, Delete: deleteTarget,
+		Validate: validateTarget, Plan: planTarget, Delete: deleteTarget,
 		Show: showTarget, Reveal: revealTarget,
 	}
 }
 
-func defaultTarget(_ context.Context, _ *catalog.State, t *catalogv1.BackupTarget) error {
-	spec := t.GetSpec()
-	spec.MaxJobs = cmp.Or(spec.GetMaxJobs(), defaultMaxJobs)
-	spec.VerifySchedule = cmp.Or(spec.GetVerifySchedule(), defaultVerifySchedule)
-	spec.PruneSchedule = cmp.Or(spec.GetPruneSchedule(), defaultPruneSchedule)
-	return nil
-}
-
 func validateTarget(t *catalogv1.BackupTarget) error {
 	spec := t.GetSpec()
-	if prune := spec.GetPruneSchedule(); !backupplan.MayDelete(t) && prune != defaultPruneSchedule && prune != backupplan.Never {
+	defaultPrune := schema.SetDefaults(&argonv1.BackupTargetSpec{}).GetPruneSchedule()
+	if prune := spec.GetPruneSchedule(); !backupplan.MayDelete(t) && prune != defaultPrune && prune != backupplan.Never {
 		return errors.New("an append-only or read-only target cannot have a prune schedule")
 	}
 	for _, schedule := range []string{spec.GetVerifySchedule(), spec.GetPruneSchedule()} {

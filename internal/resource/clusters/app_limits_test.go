@@ -1,6 +1,7 @@
 package clusters
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 func TestContainerLimitRanges(t *testing.T) {
@@ -17,16 +19,16 @@ func TestContainerLimitRanges(t *testing.T) {
 		valid bool
 	}{
 		{0, 0, true},
-		{apps.MinLayerBytes, apps.MinPidsLimit, true},
-		{apps.MaxLayerBytes, apps.MaxPidsLimit, true},
-		{apps.MinLayerBytes - resource.MiB, 0, false},
-		{apps.MinLayerBytes + 1, 0, false},
+		{16 * resource.MiB, 32, true},
+		{1 << 40, 1 << 20, true},
+		{16*resource.MiB - resource.MiB, 0, false},
+		{16*resource.MiB + 1, 0, false},
 		{1 << 63, 0, false},
-		{0, apps.MinPidsLimit - 1, false},
+		{0, 32 - 1, false},
 		{0, 1<<32 - 1, false},
 	} {
 		spec := &argonv1.MachineSpec{Container: &argonv1.Container{WritableLayerBytes: c.layer, PidsLimit: c.pids}}
-		if err := apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+		if err := cmp.Or(standard.CheckLimits(spec), apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}})); (err == nil) != c.valid {
 			t.Errorf("layer %d, pids %d: got %v, want valid=%t", c.layer, c.pids, err, c.valid)
 		}
 	}
@@ -48,7 +50,7 @@ func TestContainerCapabilities(t *testing.T) {
 		{"ALL", nil, false},
 	} {
 		spec := &argonv1.MachineSpec{Shares: c.shares, Container: &argonv1.Container{Capabilities: strings.Fields(c.added)}}
-		if err := apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}}); (err == nil) != c.valid {
+		if err := cmp.Or(standard.CheckLimits(spec), apps.CheckAppContainer(nil, &catalogv1.App{Spec: &argonv1.AppSpec{Template: spec}})); (err == nil) != c.valid {
 			t.Errorf("%s with shares %v: got %v, want valid=%t", c.added, c.shares, err, c.valid)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -20,7 +21,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
-	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/consolecert"
 	"github.com/argon-cluster/argon/internal/resource/stores"
@@ -140,16 +140,13 @@ func checkSettings(set *argonv1.Settings) error {
 		return resource.Invalidf("unknown CPU model %.40q (want auto, v1 to v4, host, or one of %s)",
 			name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
-	if p := set.GetCpuLevel(); !resource.IsKnownEnum(p) {
-		return resource.Invalidf("invalid CPU level %d (want auto, v1, v2, v3, v4 or host)", p)
-	}
 	if n := set.GetCpuOvercommit(); n > maxCPUOvercommit {
 		return resource.Invalidf("invalid CPU overcommit %d (want 1 to %d vCPUs per CPU)", n, maxCPUOvercommit)
 	}
 	if n := set.GetMemoryOvercommitPercent(); n != 0 && (n < record.NoMemoryOvercommit || n > maxMemoryOvercommit) {
 		return invalidMemoryOvercommit(n)
 	}
-	return apps.CheckUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
+	return checkUnpackedImageLimit(set.GetMaxUnpackedImageBytes())
 }
 
 func (s Service) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error) {
@@ -344,11 +341,6 @@ func (s Service) CreateToken(ctx context.Context, req *argonv1.CreateTokenReques
 	if servers > maxTokenServers {
 		return nil, resource.Invalidf("too many servers for one token: %d (limit %d)", servers, maxTokenServers)
 	}
-	for _, role := range req.GetRoles() {
-		if !resource.IsKnownEnum(role) {
-			return nil, resource.Invalidf("invalid role %d for a token (want compute, store or vote)", role)
-		}
-	}
 	token, record, err := s.Env.Members.CreateToken(ctx, servers, ttl, req.GetRoles()...)
 	if err != nil {
 		return nil, err
@@ -421,4 +413,14 @@ func (s Service) IssueClientCertificate(
 	return &argonv1.IssueClientCertificateResponse{
 		CertificatePem: pem, CaCertificatePem: record.CABundle(st.Cluster), Servers: apiAddresses(st),
 	}, nil
+}
+
+// checkUnpackedImageLimit validates the cluster's limit on container images. Zero selects the default.
+func checkUnpackedImageLimit(n uint64) error {
+	const least, most = resource.MiB, 1 << 40
+	if n != 0 && (n < least || n > most) {
+		return resource.Invalidf("invalid size limit for unpacked images %s (want %s to %s)",
+			humanize.IBytes(n), humanize.IBytes(least), humanize.IBytes(most))
+	}
+	return nil
 }

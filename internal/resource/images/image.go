@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
@@ -139,9 +140,6 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 		return nil, resource.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)",
 			header.GetName(), header.GetSha256())
 	}
-	if !resource.IsKnownEnum(header.GetArchitecture()) {
-		return nil, resource.Invalidf("image %s: invalid architecture %d", header.GetName(), header.GetArchitecture())
-	}
 	if f := image.Format(header.GetFormat()); header.GetAutomatic() && f != image.App && f != image.AppDisk {
 		return nil, resource.Invalidf("image %s: only app images can be garbage-collected automatically", header.GetName())
 	}
@@ -206,23 +204,17 @@ func MachineHints(h image.Hints) *argonv1.MachineHints {
 	return &argonv1.MachineHints{Cpus: uint32(h.CPUs), MemoryBytes: uint64(h.MemoryBytes), Firmware: firmware, Networks: uint32(h.Networks)}
 }
 
-// bootImageUser names a machine or a checkpoint that needs an image as its kernel or initrd. It
-// returns "" if there is none.
-func bootImageUser(st *catalog.State, i *catalogv1.Image) string {
-	if !image.Format(i.GetSourceFormat()).IsBootFile() {
-		return ""
-	}
-	for m := range st.Machines.InProject() {
-		if slices.Contains(record.BootImages(m), i.GetMeta().GetName()) {
-			return "machine " + m.GetMeta().GetName()
-		}
+// otherUsers returns the apps that run an image, and the checkpoints that need it as their kernel or initrd.
+func otherUsers(st *catalog.State, i *catalogv1.Image) (users []schema.Object) {
+	for app := range st.AppsFrom(i.GetMeta().GetId()) {
+		users = append(users, app)
 	}
 	for c := range st.Checkpoints.InProject() {
 		if slices.Contains(record.BootImages(c.GetMachine()), i.GetMeta().GetName()) {
-			return "checkpoint " + c.GetMeta().GetName()
+			users = append(users, c)
 		}
 	}
-	return ""
+	return users
 }
 
 // appNeedingRollbackImage returns an app that might still need the given image, or nil if there is

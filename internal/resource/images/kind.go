@@ -89,21 +89,15 @@ func markSurplusCopies(st *catalog.State, i *catalogv1.Image) {
 
 // planDeletion fails while volumes are based on the image, unless the request asks to flatten them first. The servers
 // delete their copies once the record is gone.
-func planDeletion(_ context.Context, w standard.Write, i *catalogv1.Image) error {
+func planDeletion(ctx context.Context, w standard.Write, i *catalogv1.Image) error {
 	st, is := w.State, resource.Object{Kind: catalog.KindImage, Name: i.GetMeta().GetName()}
-	for app := range st.AppsFrom(i.GetMeta().GetId()) {
-		return resource.Errorf(resource.ReasonInUse,
-			"%s is in use by app %s: remove the app first, or update it to another image",
-			is, app.GetMeta().GetName())
+	if err := w.CheckUnused(ctx, is.Kind, i.GetMeta(), otherUsers(st, i)); err != nil {
+		return err
 	}
 	if app := appNeedingRollbackImage(st, i.GetMeta().GetId()); app != nil {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s may be needed to roll back app %s: wait until its update finishes",
 			is, app.GetMeta().GetName())
-	}
-	if user := bootImageUser(st, i); user != "" {
-		return resource.Errorf(resource.ReasonInUse, "%s is in use by %s for direct kernel boot",
-			is, user)
 	}
 	w.Txn.Serialize(st.Revision) // An app may be starting to use the image.
 	based := lineage.OnImage(st, i.GetMeta().GetId())

@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
@@ -20,7 +19,7 @@ func (s Service) PruneImages(ctx context.Context, req *argonv1.PruneImagesReques
 	}
 	res := &argonv1.PruneImagesResponse{}
 	for i := range st.Images.InProject() {
-		pruned := isGarbage(st, i)
+		pruned := st.IsGarbage(i)
 		if pruned && !req.GetDryRun() {
 			if pruned, err = s.prune(ctx, i.GetMeta().GetId()); err != nil {
 				return nil, fmt.Errorf("remove image %s: %w", i.GetMeta().GetName(), err)
@@ -33,15 +32,11 @@ func (s Service) PruneImages(ctx context.Context, req *argonv1.PruneImagesReques
 	return res, nil
 }
 
-func isGarbage(st *catalog.State, i *catalogv1.Image) bool {
-	return i.GetAutomatic() && !st.ImageReferenced(i.GetMeta().GetId())
-}
-
 // prune deletes an image, unless it has gained a user.
 func (s Service) prune(ctx context.Context, id string) (deleted bool, err error) {
 	err = s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		i := st.Images.Get(id)
-		if deleted = isGarbage(st, i); deleted {
+		if deleted = st.IsGarbage(i); deleted {
 			txn.Delete(proto.CloneOf(i))
 		}
 		return nil

@@ -37,9 +37,6 @@ type Resolution struct {
 
 // Resolve finds the project's image for a name or a registry reference. It changes nothing.
 func (s Service) Resolve(ctx context.Context, st *catalog.State, source string, policy argonv1.PullPolicy) (Resolution, error) {
-	if !resource.IsKnownEnum(policy) {
-		return Resolution{}, resource.Invalidf("invalid pull policy %d (want always, missing or never)", policy)
-	}
 	if i, _ := st.Resolve(catalog.KindImage, source).(*catalogv1.Image); i != nil {
 		return Resolution{Image: i}, nil
 	}

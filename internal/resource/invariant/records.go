@@ -87,15 +87,9 @@ func checkApp(s subject, app *catalogv1.App) {
 
 // checkWorkload checks the spec of a virtual machine or the instance template of an app.
 func checkWorkload(s subject, r catalog.Record) {
-	spec, project := tenancy.SpecOf(r), s.st.Project()
+	spec := tenancy.SpecOf(r)
 	for _, nic := range spec.GetNetworks() {
 		s.needs(catalog.KindNetwork, nic.GetNetworkId(), tenancy.Network(s.st, nic.GetNetworkId()) != nil)
-	}
-	for _, use := range spec.GetContainer().GetSecrets() {
-		s.needs(catalog.KindSecret, use.GetName(), catalog.NamedIn(&s.st.Secrets, project, use.GetName()) != nil)
-	}
-	for _, mount := range spec.GetShares() {
-		s.needs("share", mount.GetName(), record.IsShare(catalog.NamedIn(&s.st.Apps, project, mount.GetName())))
 	}
 	for _, port := range spec.GetPorts() {
 		if owner := machines.OtherPublisher(s.st, r.(record.Named).GetMeta().GetName(), port); owner != "" {

@@ -27,11 +27,6 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 	}
 	seen := map[string][]netip.Addr{}
 	for _, p := range ports {
-		for _, n := range []uint32{p.GetClusterPort(), p.GetGuestPort()} {
-			if n < 1 || n > 65535 {
-				return resource.Invalidf("machine %s: invalid port %d (want 1-65535)", machine, n)
-			}
-		}
 		port := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		bound := record.PortAddress(p)
 		if p.GetAddress() != "" && !validPortAddress(bound) {

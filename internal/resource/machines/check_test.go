@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 func TestCheckMachine(t *testing.T) {
@@ -77,5 +78,8 @@ func checkMachine(r *argonv1.Machine) error {
 	resourcetest.PutVolume(st, "a").SizeBytes = 0
 	err := setDefaults(st, m)
 	_, unresolved := resolveVolumes(st, m, r.GetSpec().GetVolumeIds())
+	if err := standard.CheckLimits(r.GetSpec()); err != nil {
+		return resource.Invalidf("%w", err)
+	}
 	return cmp.Or(resource.CheckName("machine", name), err, checkSpec(name, r.GetSpec()), checkInitialDisks(st, name, r.GetSpec()), unresolved)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -22,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 const (
@@ -298,6 +300,9 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, check
 			resource.Object{Kind: "machine", Name: name}, checkpoint)
 	}
 	restoreCheckpointSpec(m, c)
+	m.Spec.Shares = slices.DeleteFunc(m.Spec.Shares, func(use *argonv1.ShareMount) bool {
+		return !reachesShare(m.GetSpec(), sharerecord.Named(st, use.GetName())) // The NIC is newer than the checkpoint.
+	})
 	if err := networks.CheckMACsFree(st, name, m.GetSpec().GetNetworks()); err != nil {
 		return err
 	}
@@ -324,6 +329,10 @@ func restoreCheckpointSpec(m *catalogv1.Machine, c *catalogv1.Checkpoint) {
 	m.Spec.Firmware, m.Spec.Model, m.Spec.DirectBoot = was.GetSpec().GetFirmware(), was.GetSpec().GetModel(), was.GetSpec().GetDirectBoot()
 	networks.KeepAntiSpoofing(was.GetSpec().GetNetworks(), m.GetSpec().GetNetworks())
 	m.Spec.Networks, m.Spec.CloudInit = was.GetSpec().GetNetworks(), was.GetSpec().GetCloudInit()
+	m.Spec.BootUrl = cmp.Or(m.GetSpec().GetBootUrl(), was.GetSpec().GetBootUrl()) // The restored boot order may need one.
+	if limits := m.GetSpec().GetLimits(); limits != nil {
+		limits.CpuPercent = min(limits.GetCpuPercent(), 100*m.GetSpec().GetCpus())
+	}
 	m.Run.GenerationId = record.NextGeneration(was, catalog.NewGeneration())
 }
 
@@ -346,7 +355,7 @@ func usableCheckpoint(st *catalog.State, name string) (*catalogv1.Checkpoint, er
 // checkCanResume returns an error if no server can currently resume the machine.
 func checkCanResume(st *catalog.State, m *catalogv1.Machine) error {
 	if _, err := workload.Place(placement.NewLedger(st), m); err != nil {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(m), err)
 	}
 	return nil
 }
@@ -411,7 +420,7 @@ func planClone(
 	}
 	m := New(st.NewMeta(name), &argonv1.MachineSpec{
 		Acceleration: source.GetSpec().GetAcceleration(), StopTimeout: source.GetSpec().GetStopTimeout(),
-		Limits: source.GetSpec().GetLimits(),
+		Limits: source.GetSpec().GetLimits(), BootUrl: source.GetSpec().GetBootUrl(),
 	}, false, env.Now())
 	m.ClonedFrom, m.Run.Resume = source.GetMeta().GetId(), &argonv1.Resume{CheckpointId: c.GetMeta().GetId(), ServerId: server}
 	restoreCheckpointSpec(m, c)

@@ -20,7 +20,7 @@ func TestHints(t *testing.T) {
 		"overridden by the request": {&argonv1.MachineHints{Cpus: 3, MemoryBytes: 1536 * resource.MiB}, &argonv1.Machine{
 			Meta: &argonv1.Meta{}, Spec: &argonv1.MachineSpec{Cpus: 1, MemoryBytes: resource.MiB},
 		}, 1, 1},
-		"odd":        {&argonv1.MachineHints{Cpus: 100000, MemoryBytes: 100*resource.MiB + 5}, &argonv1.Machine{Meta: &argonv1.Meta{}, Spec: &argonv1.MachineSpec{}}, MaxCPUs, 100},
+		"odd":        {&argonv1.MachineHints{Cpus: 100000, MemoryBytes: 100*resource.MiB + 5}, &argonv1.Machine{Meta: &argonv1.Meta{}, Spec: &argonv1.MachineSpec{}}, MaxCPUs(), 100},
 		"impossible": {&argonv1.MachineHints{MemoryBytes: 1 << 60}, &argonv1.Machine{Meta: &argonv1.Meta{}, Spec: &argonv1.MachineSpec{}}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -83,9 +83,6 @@ func CheckEnvironment(is resource.Object, c *argonv1.Container) error {
 	return nil
 }
 
-// maxSecretUses limits the number of secret references in a container.
-const maxSecretUses = 256
-
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
 // CheckSecrets validates a container's secret references, fills in default paths, and sets each
@@ -98,9 +95,6 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 	}
 	for _, v := range volumes {
 		seen[path.Clean(v.GetPath())] = true
-	}
-	if len(c.GetSecrets()) > maxSecretUses {
-		return resource.Invalidf("%s: too many secrets: %d (limit %d)", is, len(c.GetSecrets()), maxSecretUses)
 	}
 	for _, use := range c.GetSecrets() {
 		s, ok := resource.ByName(&st.Secrets, use.GetName())
@@ -153,22 +147,6 @@ func checkSecretPermissions(use *argonv1.SecretRef) error {
 	}
 	_, err := appplan.SecretMode(use)
 	return err
-}
-
-// GuardSecrets makes the transaction conflict if a secret that the spec uses is removed or updated
-// concurrently.
-func GuardSecrets(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
-	guardNamed(txn, s.GetContainer().GetSecrets(), func(name string) proto.Message { return catalog.Named(&st.Secrets, name) })
-}
-
-// guardNamed rewrites each distinct record that the uses name, so that the transaction conflicts
-// with any change to it. The find function returns a nil pointer for a record that does not exist.
-func guardNamed[U interface{ GetName() string }](txn *catalog.Txn, uses []U, find func(name string) proto.Message) {
-	for _, use := range uses {
-		if r := find(use.GetName()); r.ProtoReflect().IsValid() {
-			txn.Touch(r)
-		}
-	}
 }
 
 // changesSettings reports whether a later mount of a volume adds to or contradicts the first mount's settings.

@@ -54,8 +54,9 @@ func setDefaults(st *catalog.State, m *catalogv1.Machine) error {
 }
 
 func applyHints(s *argonv1.MachineSpec, h *argonv1.MachineHints) {
-	s.Cpus = cmp.Or(s.GetCpus(), min(h.GetCpus(), MaxCPUs))
-	if m := h.GetMemoryBytes() / resource.MiB * resource.MiB; s.GetMemoryBytes() == 0 && m >= minMemory && m <= MaxMemory {
+	s.Cpus = cmp.Or(s.GetCpus(), min(h.GetCpus(), MaxCPUs()))
+	maxMemory := schema.LimitsAt(s, "memory_bytes").GetUint64().GetLte()
+	if m := h.GetMemoryBytes() / resource.MiB * resource.MiB; s.GetMemoryBytes() == 0 && m >= minMemory && m <= maxMemory {
 		s.MemoryBytes = m
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), h.GetFirmware())

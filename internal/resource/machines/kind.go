@@ -31,6 +31,9 @@ func rules(imported bool) standard.Kind {
 				return setDefaults(w.State, m)
 			}
 			keepSettings(w, old, m)
+			if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
+				return checkSpec(m.GetMeta().GetName(), s) // It fails. Nobody means to shrink a guest to the default size.
+			}
 			return rejectInstance(old)
 		},
 		Validate: func(m *catalogv1.Machine) error {
@@ -68,7 +71,7 @@ func storedSpec(s *argonv1.MachineSpec) *argonv1.MachineSpec {
 	return s
 }
 
-// plan checks a machine against the cluster, and guards the records to which it refers. It applies to every writer of a
+// plan checks a machine against the cluster. It applies to every writer of a
 // spec: a creation, an update, a clone, a restore and a resume from a checkpoint.
 func plan(_ context.Context, w standard.Write, old, m *catalogv1.Machine) error {
 	st, s := w.State, m.GetSpec()
@@ -83,16 +86,13 @@ func plan(_ context.Context, w standard.Write, old, m *catalogv1.Machine) error 
 	if err := CheckShares(st, subject(m), s, nil); err != nil {
 		return err
 	}
-	if !schema.EqualAt(old, m, "spec.shares") {
-		GuardShares(st, s, w.Txn)
-	}
 	if !schema.EqualAt(old, m, "spec.container") {
-		if err := checkMachineApp(st, w.Txn, m); err != nil {
+		if err := checkMachineApp(st, m); err != nil {
 			return err
 		}
 	}
 	if !schema.EqualAt(old, m, "spec.direct_boot") {
-		if err := claimBootImages(st, w.Txn, m); err != nil {
+		if err := checkBootImages(st, m); err != nil {
 			return err
 		}
 	}
@@ -139,7 +139,7 @@ func checkRemovable(m *catalogv1.Machine, force bool) error {
 	}
 	return resource.Errorf(resource.ReasonRunning,
 		"%s is running or starting: stop it first, or remove it with --force",
-		resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+		subject(m))
 }
 
 // awaitRemoval waits until a machine and the given volumes are gone. Servers that are down clean up later.

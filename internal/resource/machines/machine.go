@@ -29,12 +29,12 @@ type Service struct {
 func checkPlaceable(l *placement.Ledger, m *catalogv1.Machine) error {
 	at, err := workload.Place(l, m)
 	if err != nil {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(m), err)
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
 		return resource.Errorf(resource.ReasonNoCapacity,
 			"%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: choose another server, or let the cluster choose",
-			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, resource.ServerName(l.State(), on))
+			subject(m), resource.ServerName(l.State(), on))
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ import (
 
 // planMachineApp completes the app configuration of a new machine and attaches the app's volumes.
 func planMachineApp(w standard.Write, m *catalogv1.Machine, want *argonv1.MachineSpec) error {
-	c, is := m.GetSpec().GetContainer(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
+	c, is := m.GetSpec().GetContainer(), subject(m)
 	if c == nil && len(want.GetVolumes()) == 0 {
 		return nil
 	}
@@ -69,10 +69,9 @@ func attachOrCreate(w standard.Write, m *catalogv1.Machine, v *argonv1.AppVolume
 	return createDisk(w, m, want)
 }
 
-// checkMachineApp validates the configuration of the app that a machine runs. It also makes txn
-// conflict with a concurrent removal of the app's secrets.
-func checkMachineApp(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
-	c, is := m.GetSpec().GetContainer(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
+// checkMachineApp validates the configuration of the app that a machine runs.
+func checkMachineApp(st *catalog.State, m *catalogv1.Machine) error {
+	c, is := m.GetSpec().GetContainer(), subject(m)
 	only := &argonv1.Container{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
@@ -90,7 +89,6 @@ func checkMachineApp(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) 
 	for _, use := range c.GetSecrets() {
 		use.Version = 0
 	}
-	GuardSecrets(st, m.GetSpec(), txn)
 	return nil
 }
 

@@ -20,7 +20,7 @@ func rejectInstance(m *catalogv1.Machine) error {
 	}
 	if c := m.GetInstanceOf(); c != nil {
 		return resource.Errorf(resource.ReasonUnsuitable, "%s is an instance of app %s, not a virtual machine",
-			resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, c.GetApp()).
+			subject(m), c.GetApp()).
 			Suggest(resource.Remedy(resource.ActionReadHelp, "app", ""))
 	}
 	return nil

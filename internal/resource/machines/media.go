@@ -119,10 +119,8 @@ func insertMedium(w standard.Write, m *catalogv1.Machine, drive argonv1.Medium, 
 // checkBoot returns an error if the machine is set to boot from the network but cannot. It also
 // returns an error if the drive selected for a one-time boot is empty.
 func checkBoot(st *catalog.State, m *catalogv1.Machine) error {
-	s, once, about := m.GetSpec(), m.GetRun().GetBootOnce(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
+	s, once, about := m.GetSpec(), m.GetRun().GetBootOnce(), subject(m)
 	switch {
-	case !resource.IsKnownEnum(once):
-		return resource.Invalidf("machine %s: invalid boot device %d", m.GetMeta().GetName(), once)
 	case once == argonv1.BootFrom_BOOT_FROM_CD && mediumOf(st, m, cd) == nil,
 		once == argonv1.BootFrom_BOOT_FROM_FLOPPY && mediumOf(st, m, floppy) == nil:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: the %s drive is empty", about, record.FormatEnum(once)).

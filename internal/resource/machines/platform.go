@@ -22,9 +22,6 @@ import (
 
 // This file validates a machine's architecture, hypervisor and direct kernel boot.
 
-// maxCommandLine is the longest kernel command line that a Xen PV guest accepts, in bytes.
-const maxCommandLine = 1023
-
 // setDefaultArchitecture chooses the architecture of a new machine whose request has none. The
 // disk image may be nil.
 func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *catalogv1.Image) {
@@ -116,18 +113,16 @@ func checkXenBoot(ctx context.Context, w standard.Write, s *argonv1.MachineSpec)
 		resource.Object{Kind: "image", Name: s.GetImage()}, record.FormatEnum(mode), missing)
 }
 
-// claimBootImages validates a machine's direct kernel boot. It adds the images to txn, so that the
-// transaction conflicts with their removal.
-func claimBootImages(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
+// checkBootImages validates a machine's direct kernel boot.
+func checkBootImages(st *catalog.State, m *catalogv1.Machine) error {
 	boot, name := m.GetSpec().GetDirectBoot(), m.GetMeta().GetName()
 	switch line := boot.GetCommandLine(); {
 	case boot == nil:
 		return nil
 	case boot.GetKernel() == "":
 		return resource.Invalidf("machine %s: an initrd or a kernel command line requires --kernel", name)
-	case len(line) > maxCommandLine || strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }):
-		return resource.Invalidf("machine %s: invalid kernel command line (want at most %d printable ASCII characters)",
-			name, maxCommandLine)
+	case strings.ContainsFunc(line, func(r rune) bool { return r < ' ' || r > '~' }):
+		return resource.Invalidf("machine %s: invalid kernel command line (want printable ASCII characters)", name)
 	}
 	formats := []image.Format{image.Kernel, image.Initrd}
 	for n, source := range record.BootImages(m) {
@@ -139,7 +134,6 @@ func claimBootImages(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) 
 			return resource.Invalidf("machine %s: image %s has the format %s: import the file with --format %s",
 				name, source, i.GetSourceFormat(), formats[n])
 		}
-		txn.Touch(i)
 	}
 	return checkImages(st, m, record.BootImages(m)...)
 }

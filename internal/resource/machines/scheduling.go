@@ -16,13 +16,7 @@ import (
 // This file validates the settings that decide whether, when and where a machine starts.
 
 func checkScheduling(name string, s *argonv1.MachineSpec) error {
-	switch delay := s.GetStartDelay().AsDuration(); {
-	case s.GetStartOrder() > hardware.MaxStartOrder:
-		return resource.Invalidf("machine %s: invalid start order %d (want 1-%d, or 0 for none)",
-			name, s.GetStartOrder(), hardware.MaxStartOrder)
-	case delay < 0 || delay > hardware.MaxStartDelay:
-		return resource.Invalidf("machine %s: invalid start delay %v (want 0s to %v)", name, delay, hardware.MaxStartDelay)
-	case delay > 0 && s.GetStartOrder() == 0:
+	if s.GetStartDelay().AsDuration() > 0 && s.GetStartOrder() == 0 {
 		return resource.Invalidf("machine %s: a start delay requires a start order", name)
 	}
 	if err := hardware.CheckDedicated(s); err != nil {
@@ -55,5 +49,5 @@ func rejectTemplate(m *catalogv1.Machine) error {
 	}
 	return resource.Errorf(resource.ReasonUnsuitable,
 		"%s is a template and cannot run: clone it, or convert it back with --template=false",
-		resource.Object{Kind: "machine", Name: m.GetMeta().GetName()})
+		subject(m))
 }

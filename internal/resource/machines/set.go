@@ -106,7 +106,7 @@ func (u update) checkSettings() error {
 
 // setMachineVersion pins a machine to a version of its machine type, or unpins it if the version is "".
 func setMachineVersion(st *catalog.State, m *catalogv1.Machine, version string) error {
-	about := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
+	about := subject(m)
 	switch {
 	case !hardware.IsQEMUPC(m.GetSpec().GetModel()):
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: only x86-64 machines in QEMU have a machine version", about)
@@ -124,7 +124,7 @@ func setMachineVersion(st *catalog.State, m *catalogv1.Machine, version string) 
 // checkResize returns an error if a running machine would grow beyond the free capacity of its
 // server, or would grow while it is migrating.
 func checkResize(st *catalog.State, old, m *catalogv1.Machine) error {
-	at, about := m.GetAssignment().GetServerId(), resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}
+	at, about := m.GetAssignment().GetServerId(), subject(m)
 	hadCPUs, hadMemory := record.Resized(old)
 	cpus, memory := record.Resized(m)
 	if at == "" || m.GetAssignment().GetActiveHardware() == nil || cpus <= hadCPUs && memory <= hadMemory {

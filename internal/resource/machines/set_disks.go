@@ -241,7 +241,7 @@ func createDisk(w standard.Write, m *catalogv1.Machine, want volumes.CreateOptio
 func checkCephClient(st *catalog.State, m *catalogv1.Machine, v *catalogv1.Volume) error {
 	if at := m.GetAssignment().GetServerId(); at != "" {
 		if err := driver.CheckClient(st, v, at); err != nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, err)
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", subject(m), err)
 		}
 	}
 	return nil
@@ -253,6 +253,9 @@ func (u update) updateVolumes(ctx context.Context) error {
 	specOf := func(v *catalogv1.Volume) *argonv1.VolumeSpec {
 		changes[v] = cmp.Or(changes[v], &argonv1.VolumeSpec{})
 		return changes[v]
+	}
+	if err := u.CheckRevision(catalog.KindVolume, apiview.OwnDisk(u.State, u.old).GetMeta()); err != nil && u.changes("replicas") {
+		return err
 	}
 	if u.sets("replicas") {
 		for _, v := range replicatedWith(u.State, u.m) {

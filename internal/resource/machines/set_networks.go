@@ -19,7 +19,7 @@ import (
 
 // setNetworks joins the machine to the networks in its updated spec.
 func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
-	is, had := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, old.GetSpec().GetNetworks()
+	is, had := subject(m), old.GetSpec().GetNetworks()
 	if len(m.GetSpec().GetNetworks()) == 0 {
 		return resource.Invalidf("%s: no network interfaces (want 1-%d)", is, networks.MaxNetworks)
 	}
@@ -29,6 +29,10 @@ func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 		i := slices.IndexFunc(had, func(h *argonv1.NetworkInterface) bool { return h.GetNetworkId() == n.GetNetworkId() })
 		if i >= 0 && len(n.GetAddresses()) == 0 {
 			n.Addresses = had[i].GetAddresses()
+		}
+		hasMAC := func(other *argonv1.NetworkInterface) bool { return other.GetMac() == had[i].GetMac() }
+		if i >= 0 && n.GetMac() == "" && !isPlaced(m) && !slices.ContainsFunc(m.GetSpec().GetNetworks(), hasMAC) {
+			n.Mac = had[i].GetMac()
 		}
 	}
 	if err := networks.CheckMACsFree(st, m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
@@ -102,7 +106,7 @@ func matchInterface(requested *argonv1.NetworkInterface, place int, had []*argon
 // networks.
 func checkNetworksReachable(st *catalog.State, m *catalogv1.Machine) error {
 	s := st.Servers.Get(m.GetAssignment().GetServerId())
-	is, on := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, s.GetMeta().GetName()
+	is, on := subject(m), s.GetMeta().GetName()
 	if record.InNetwork(m) && !record.HasCapability(s, record.CapNetworks) {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s runs on server %s, which does not support networks: check that server's log, or migrate the machine first", is, on)

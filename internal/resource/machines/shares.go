@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -15,9 +13,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
-
-// maxShareMounts limits the number of share mounts of a workload.
-const maxShareMounts = 16
 
 // validSharePath matches the mount paths that need no quoting in fstab(5).
 var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
@@ -34,9 +29,6 @@ func CheckSharePath(is resource.Object, share, at string) error {
 // CheckShares validates the share mounts in a spec whose networks are resolved, and cleans their
 // paths. The "taken" argument lists the paths that the workload's other mounts use.
 func CheckShares(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, taken []string) error {
-	if len(s.GetShares()) > maxShareMounts {
-		return resource.Invalidf("%s: too many shares: %d (limit %d)", is, len(s.GetShares()), maxShareMounts)
-	}
 	for _, use := range s.GetShares() {
 		app := sharerecord.Named(st, use.GetName())
 		network := sharerecord.NetworkID(app.GetSpec().GetTemplate())
@@ -51,7 +43,7 @@ func CheckShares(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, 
 		case app.GetSubvolume() != nil && is.Kind != "machine" && sharerecord.Settings(app).GetRootSquash():
 			return resource.Errorf(resource.ReasonUnsuitable,
 				"%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
-		case !slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }):
+		case !reachesShare(s, app):
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
 				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
 		case use.GetSeed() && is.Kind == "machine":
@@ -90,14 +82,9 @@ func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) 
 	return nil
 }
 
-// GuardShares makes the transaction conflict if a share that the spec uses is removed concurrently.
-func GuardShares(st *catalog.State, s *argonv1.MachineSpec, txn *catalog.Txn) {
-	guardNamed(txn, s.GetShares(), func(name string) proto.Message { return sharerecord.Named(st, name) })
-}
-
 // planShareMounts checks that cloud-init can mount the shares that have a path. old is nil for a new machine.
 func planShareMounts(old, m *catalogv1.Machine) error {
-	is, s := resource.Object{Kind: "machine", Name: m.GetMeta().GetName()}, m.GetSpec()
+	is, s := subject(m), m.GetSpec()
 	for _, use := range s.GetShares() {
 		mounted := func(had *argonv1.ShareMount) bool {
 			return had.GetName() == use.GetName() && had.GetPath() == path.Clean(use.GetPath())
@@ -119,4 +106,10 @@ func planShareMounts(old, m *catalogv1.Machine) error {
 		}
 	}
 	return nil
+}
+
+// reachesShare reports whether a workload has a NIC in a share's network.
+func reachesShare(s *argonv1.MachineSpec, share *catalogv1.App) bool {
+	network := sharerecord.NetworkID(share.GetSpec().GetTemplate())
+	return slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network })
 }

@@ -7,8 +7,10 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 func TestErrorsNameApps(t *testing.T) {
@@ -20,5 +22,6 @@ func TestErrorsNameApps(t *testing.T) {
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "N"}}},
 	})
 	st = st.Relink()
-	resourcetest.WantError(t, checkNoMembers(st, n), connect.CodeFailedPrecondition, "[SHOW app api]")
+	err := deleteNetwork(t.Context(), standard.Write{State: st, Txn: &catalog.Txn{}}, n)
+	resourcetest.WantError(t, err, connect.CodeFailedPrecondition, "is used by app api,")
 }

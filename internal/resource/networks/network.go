@@ -305,47 +305,16 @@ func firstAddress(m *argonv1.NetworkMember) netip.Addr {
 	return netip.Addr{}
 }
 
-func deleteNetwork(_ context.Context, w standard.Write, n *catalogv1.Network) error {
+func deleteNetwork(ctx context.Context, w standard.Write, n *catalogv1.Network) error {
 	w.Txn.Serialize(w.State.Revision) // An app may be joining the network.
-	return checkNoMembers(w.State, n)
-}
-
-// checkNoMembers returns an error if a machine, an app or an app instance is attached to a network.
-func checkNoMembers(st *catalog.State, n *catalogv1.Network) error {
-	is := resource.Object{Kind: "network", Name: n.GetMeta().GetName()}
-	var machines, apps, shares []string
-	addApp := func(name string, s *argonv1.MachineSpec) {
-		list := &apps
-		if record.IsFileServer(s) {
-			list = &shares
-		}
-		if !slices.Contains(*list, name) {
-			*list = append(*list, name)
-		}
+	var users []schema.Object
+	for app := range w.State.AppsIn(n.GetMeta().GetId()) {
+		users = append(users, app)
 	}
-	for _, g := range resource.SortByName(st.AppsIn(n.GetMeta().GetId())) {
-		addApp(g.GetMeta().GetName(), g.GetSpec().GetTemplate())
+	for m := range w.State.MachinesIn(n.GetMeta().GetId()) {
+		users = append(users, m)
 	}
-	for _, member := range members(st, n) {
-		m := catalog.Named(&st.Machines, member.GetMachine())
-		if app := m.GetInstanceOf().GetApp(); app == "" {
-			machines = append(machines, m.GetMeta().GetName())
-		} else {
-			addApp(app, m.GetSpec())
-		}
-	}
-	const attached = "%s: %s still attached and must be detached or removed first"
-	switch {
-	case len(machines) > 0:
-		return resource.Errorf(resource.ReasonInUse, attached, is, subject("machine", machines)).
-			Suggest(resource.RemedyWith(resource.ActionLeaveNetwork, "machine", machines[0], is.Name))
-	case len(apps) > 0:
-		return resource.Errorf(resource.ReasonInUse, attached, is, subject("app", apps)).
-			Suggest(resource.Remedy(resource.ActionShow, "app", apps[0]))
-	case len(shares) > 0:
-		return resource.Errorf(resource.ReasonInUse, "%s: %s still attached and must be removed first", is, subject("share", shares))
-	}
-	return nil
+	return w.CheckUnused(ctx, catalog.KindNetwork, n.GetMeta(), users)
 }
 
 func subject(kind string, names []string) string {

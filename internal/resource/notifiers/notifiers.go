@@ -5,9 +5,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -21,19 +18,12 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
-const defaultDelay = 30 * time.Second
-
 // Kind returns the rules of notifiers. A write does not contact the destination, and does not report open incidents
 // again.
 func Kind() standard.Kind {
 	return standard.Rules[*catalogv1.Notifier, *argonv1.Notifier]{
-		Default: setDefaults, Plan: plan, Delete: deleteSecrets, Show: show, Reveal: reveal,
+		Plan: plan, Delete: deleteSecrets, Show: show, Reveal: reveal,
 	}
-}
-
-func setDefaults(_ context.Context, _ *catalog.State, n *catalogv1.Notifier) error {
-	n.Spec.Delay = cmp.Or(n.GetSpec().GetDelay(), durationpb.New(defaultDelay))
-	return nil
 }
 
 // plan checks a notifier together with its stored secrets, and moves new secrets out of the record.

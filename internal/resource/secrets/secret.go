@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
-	"strings"
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
@@ -36,7 +35,7 @@ const MaxSecret = 64 << 10
 
 // Kind returns the rules of secrets.
 func Kind() standard.Kind {
-	return standard.Rules[*catalogv1.Secret, *argonv1.Secret]{Plan: plan, Delete: checkUnused, Show: show, Reveal: reveal}
+	return standard.Rules[*catalogv1.Secret, *argonv1.Secret]{Plan: plan, Delete: checkDeletion, Show: show, Reveal: reveal}
 }
 
 // New returns a secret with a value, which may be nil.
@@ -75,8 +74,10 @@ func plan(ctx context.Context, w standard.Write, old, s *catalogv1.Secret) error
 // updateApps gives the latest version of a secret to the apps that use it.
 func updateApps(ctx context.Context, w standard.Write, s *catalogv1.Secret) error {
 	w.Report.UpdatedApps = map[string]uint32{}
+	now := timestamppb.New(w.Env.Now())
+	w.Env = nil // No user has edited the apps, so the revisions that clients hold must stay valid.
 	for old := range w.State.AppsWith(s.GetMeta().GetName()) {
-		app := withLatest(w.State, old, s, timestamppb.New(w.Env.Now()))
+		app := withLatest(w.State, old, s, now)
 		if app == nil {
 			continue
 		}
@@ -188,16 +189,8 @@ func secretUsers(st *catalog.State, name string) (apps, machines []string) {
 	return slices.Compact(apps), machines
 }
 
-func checkUnused(_ context.Context, w standard.Write, s *catalogv1.Secret) error {
-	const used = "%s: used by %s %s: remove the secret from the %[2]s first"
-	is := resource.Object{Kind: catalog.KindSecret, Name: s.GetMeta().GetName()}
-	switch apps, machines := secretUsers(w.State, is.Name); {
-	case len(apps) > 0:
-		return resource.Errorf(resource.ReasonInUse, used, is, catalog.KindApp, strings.Join(apps, ", "))
-	case len(machines) > 0:
-		return resource.Errorf(resource.ReasonInUse, used, is, catalog.KindMachine, strings.Join(machines, ", "))
-	}
-	return checkNotStoreKey(w.State, is.Name)
+func checkDeletion(_ context.Context, w standard.Write, s *catalogv1.Secret) error {
+	return checkNotStoreKey(w.State, s.GetMeta().GetName())
 }
 
 // FetchSecretKey returns one of this server's secret encryption keys to another server.

@@ -22,9 +22,6 @@ func (s Service) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 		return nil, resource.Invalidf("server %s: at least one role is required (compute, store or vote)", name)
 	}
 	for _, r := range roles {
-		if !resource.IsKnownEnum(r) {
-			return nil, resource.Invalidf("server %s: invalid role %s (want compute, store or vote)", name, record.FormatEnum(r))
-		}
 		words = append(words, record.FormatEnum(r))
 	}
 	view, err := s.changeServer(ctx, req, "server-roles", "roles set to "+strings.Join(words, ", "),

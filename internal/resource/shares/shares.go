@@ -10,7 +10,6 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -58,7 +57,7 @@ func records(st *catalog.State) iter.Seq[*argonv1.Share] {
 
 func setDefaults(_ context.Context, w standard.Write, old, share *argonv1.Share) (err error) {
 	s := share.GetSpec()
-	s.MemoryBytes, s.Export = cmp.Or(s.GetMemoryBytes(), defaultMemory), cmp.Or(s.GetExport(), &argonv1.ShareExport{})
+	s.Export = cmp.Or(s.GetExport(), &argonv1.ShareExport{})
 	if old == nil {
 		source := sharerecord.Named(w.State, s.GetSnapshotShare()).GetSpec().GetTemplate()
 		s.NetworkId = cmp.Or(s.GetNetworkId(), sharerecord.NetworkID(source))
@@ -116,6 +115,10 @@ func planUpdate(ctx context.Context, w standard.Write, old, share *argonv1.Share
 	if err := checkChange(w.State, name, old.GetSpec(), spec); err != nil {
 		return err
 	}
+	volume := catalog.Named(&w.State.Volumes, volumeName(stored)).GetMeta()
+	if err := w.CheckRevision(catalog.KindVolume, volume); err != nil && spec.GetReplicas() != old.GetSpec().GetReplicas() {
+		return err
+	}
 	app, before := proto.CloneOf(stored), proto.CloneOf(stored)
 	app.Meta, app.Spec = share.GetMeta(), appSpec(name, spec)
 	app.Spec.Volumes[0].Storage = stored.GetSpec().GetVolumes()[0].GetStorage() // Older records name no store.
@@ -159,11 +162,6 @@ func planDeletion(ctx context.Context, w standard.Write, share *argonv1.Share) e
 	if req.GetAbandon() && app.GetSubvolume() == nil {
 		return resource.Invalidf("%s: only files in a Ceph store can be abandoned", is)
 	}
-	if users := sharerecord.Users(st, is.Name); len(users) > 0 {
-		return resource.Errorf(resource.ReasonInUse,
-			"%s is in use by %s: update each app without the share, deny each machine access, and unmount it from each server first",
-			is, strings.Join(users, ", "))
-	}
 	v, losses := catalog.Named(&st.Volumes, volumeName(app)), []string{"the files in " + is.String()}
 	if v != nil {
 		if err := volumes.PlanRemove(st, w.Txn, v); err != nil {
@@ -179,6 +177,9 @@ func planDeletion(ctx context.Context, w standard.Write, share *argonv1.Share) e
 	w.Deletion = &argonv1.DeleteResourceRequest{Force: true, AcceptLoss: true}
 	_, err := w.Delete(ctx, apps.Rules(), &argonv1.Meta{Name: is.Name})
 	w.Report.KeptVolumes = nil
+	if req.GetAbandon() {
+		w.MarkPartial()
+	}
 	w.AfterCommit(func(ctx context.Context) error {
 		if err := checkFilesDeleted(ctx, w.Env, app.GetMeta().GetId(), req.GetAbandon()); err != nil {
 			return err

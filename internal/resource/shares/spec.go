@@ -11,15 +11,14 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 const (
 	// minSize leaves a margin above the smallest file system that mkfs.xfs creates, 300 MiB.
-	minSize                  = 320 * resource.MiB
-	minMemory, defaultMemory = 256 * resource.MiB, 512 * resource.MiB
-	maxGrants                = 100
+	minSize = 320 * resource.MiB
 	// maxIPv6Bits is the longest IPv6 prefix, other than a single address, that Ganesha parses.
 	maxIPv6Bits = 99
 	// layerBytes is the size of the file server's writable layer, which holds only its configuration.
@@ -39,7 +38,6 @@ func checkName(name string) error {
 
 // checkSpec validates the parts of a spec that the validation of apps and volumes does not cover.
 func checkSpec(name string, s *argonv1.ShareSpec) error {
-	grants := s.GetExport().GetAllow()
 	switch {
 	case s.GetSizeBytes() != 0 && s.GetSizeBytes() < minSize:
 		return resource.Invalidf("share %s: size %s is too small (want at least %s)",
@@ -48,14 +46,9 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, mirrorStore, s.GetStore())
 	case s.GetStore() != mirrorStore && (s.GetSizeBytes()%resource.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
 		return resource.Invalidf("share %s: invalid size of %d bytes (want whole MiB, and less than 8 EiB)", name, s.GetSizeBytes())
-	case s.GetMemoryBytes() < minMemory:
-		return resource.Invalidf("share %s: memory limit %s is too small (want at least %s)",
-			name, humanize.IBytes(s.GetMemoryBytes()), humanize.IBytes(minMemory))
-	case len(grants) > maxGrants:
-		return resource.Invalidf("share %s: too many allowed CIDRs: %d (limit %d)", name, len(grants), maxGrants)
 	}
 	seen := map[netip.Prefix]bool{}
-	for _, grant := range grants {
+	for _, grant := range s.GetExport().GetAllow() {
 		p, err := sharerecord.ParseCIDR(grant.GetCidr())
 		switch {
 		case err != nil:
@@ -129,5 +122,5 @@ func specOf(st *catalog.State, app *catalogv1.App) *argonv1.ShareSpec {
 
 // CheckStored validates the share that a stored file server app implements.
 func CheckStored(st *catalog.State, app *catalogv1.App) error {
-	return checkSpec(app.GetMeta().GetName(), specOf(st, app))
+	return standard.Validate(Kind(), &argonv1.Share{Meta: app.GetMeta(), Spec: specOf(st, app)})
 }

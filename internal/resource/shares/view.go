@@ -51,6 +51,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.Share {
 		}
 	}
 	out := resource.Present(st, &argonv1.Share{Status: v}, app, spec)
+	out.Meta.Revision = max(app.GetMeta().GetRevision(), catalog.Named(&st.Volumes, v.GetVolume()).GetMeta().GetRevision())
 	pending := cmp.Or(v.GetProblem(), schema.Condition(apps.View(st, app), schema.Ready).GetMessage())
 	if cmp.Or(app.GetSubvolume().GetQuotaBytes(), catalog.Named(&st.Volumes, v.GetVolume()).GetSizeBytes()) < spec.GetSizeBytes() {
 		pending = cmp.Or(pending, "growing")

@@ -33,7 +33,7 @@ type Rules[R, P schema.Object] struct {
 	CheckName func(string) error
 	// Check refuses what this caller may not ask for. It sees the spec without defaults.
 	Check func(ctx context.Context, w Write, old, r R) error
-	// Default fills in the computed fields of a spec that are empty, and gives values their canonical form.
+	// Default fills in the defaults that the schema cannot declare, and gives values their canonical form.
 	Default func(context.Context, *catalog.State, R) error
 	// Validate checks the rules between the fields of a spec. It also runs on stored records.
 	Validate func(R) error
@@ -163,6 +163,7 @@ func (k Rules[R, P]) complete(ctx context.Context, w Write, old, r schema.Object
 	if was, _ := old.(R); k.Check != nil {
 		err = k.Check(ctx, w, was, r.(R))
 	}
+	schema.SetDefaults(schema.Spec(r))
 	if err != nil || k.Default == nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/redact"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -170,7 +169,7 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 		return "", resource.Invalidf("the request ID %.80q was already used for another request", req.GetRequestId())
 	}
 	id, err = w.add(ctx, k, req)
-	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || isDeletion && id == caller {
+	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || w.Report.partial || isDeletion && id == caller {
 		return id, err // The receipts of a user are deleted with the user.
 	}
 	return id, w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), catalog.Receipt{Digest: content, RecordID: id})
@@ -178,7 +177,13 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 
 // digest identifies the content of a request. It leaves out secrets, which could be guessed from a hash.
 func digest(ctx context.Context, req Mutation) string {
-	m := redact.Message(req)
+	m := proto.Clone(req)
+	if write, ok := m.(interface{ GetResource() *argonv1.Resource }); ok {
+		r := schema.Unwrap(write.GetResource())
+		for _, f := range schema.Fields(r, schema.IsSecret) {
+			f.Clear(r)
+		}
+	}
 	m.ProtoReflect().Clear(m.ProtoReflect().Descriptor().Fields().ByName("validate_only"))
 	prefix := fmt.Appendln(nil, resource.ProjectFrom(ctx), proto.MessageName(m))
 	content, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend(prefix, m) // It has been decoded before.

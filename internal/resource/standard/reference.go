@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -72,11 +71,11 @@ func (w Write) releaseReferences(ctx context.Context, kind string, target *argon
 		}
 	}
 	required, dropped := with(argonv1.OnDelete_ON_DELETE_UNSPECIFIED), with(argonv1.OnDelete_ON_DELETE_DROP)
-	users := map[string][]schema.Object{}
-	for userKind, user := range w.State.Referrers(kind, target) {
+	var users []schema.Object
+	for _, user := range w.State.Referrers(kind, target) {
 		switch refs := schema.References(user); {
 		case slices.ContainsFunc(refs, required):
-			users[userKind] = append(users[userKind], user)
+			users = append(users, user)
 		case slices.ContainsFunc(refs, dropped):
 			next := proto.CloneOf(user)
 			schema.DropReferences(next, dropped)
@@ -84,6 +83,12 @@ func (w Write) releaseReferences(ctx context.Context, kind string, target *argon
 			w.put(ctx, user, next)
 		}
 	}
+	return w.CheckUnused(ctx, kind, target, users)
+}
+
+// CheckUnused returns an error that lists the users of a record, if it has any. A kind calls it for the references
+// that are declared as ON_DELETE_BY_KIND.
+func (w Write) CheckUnused(ctx context.Context, kind string, target *argonv1.Meta, users []schema.Object) error {
 	if len(users) == 0 {
 		return nil
 	}
@@ -93,18 +98,19 @@ func (w Write) releaseReferences(ctx context.Context, kind string, target *argon
 }
 
 // describeUsers lists records by kind. It names none if the caller may not read them all (A2).
-func (w Write) describeUsers(caller authz.Rights, users map[string][]schema.Object) string {
-	var lists []string
-	for _, kind := range slices.Sorted(maps.Keys(users)) {
-		var names []string
-		for _, r := range users[kind] {
-			if isOwn := catalog.OwnedByProjects(kind) && w.State.Owns(r); !isOwn && caller.Cluster == authz.None {
-				return "resources outside the project"
-			}
-			names = append(names, record.QualifiedName(r))
+func (w Write) describeUsers(caller authz.Rights, users []schema.Object) string {
+	names := map[string][]string{}
+	for _, r := range users {
+		kind, name := w.State.KnownAs(r)
+		if isOwn := catalog.OwnedByProjects(kind) && w.State.Owns(r); !isOwn && caller.Cluster == authz.None {
+			return "resources outside the project"
 		}
-		slices.Sort(names)
-		lists = append(lists, describe.Names(schema.Noun(kind), names))
+		names[kind] = append(names[kind], name)
+	}
+	var lists []string
+	for _, kind := range slices.Sorted(maps.Keys(names)) {
+		slices.Sort(names[kind])
+		lists = append(lists, describe.Names(schema.Noun(kind), slices.Compact(names[kind])))
 	}
 	return strings.Join(lists, " and ")
 }

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	"buf.build/go/protovalidate"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
@@ -18,28 +18,48 @@ func Validate(k Kind, r schema.Object) error {
 	if !schema.Spec(r).ProtoReflect().IsValid() {
 		return nil // The record stores its spec in another form.
 	}
-	// A request has already passed these limits, but a merged or a restored spec has not.
-	if err := fieldlimit.Check(schema.Spec(r)); err != nil {
-		return err
-	}
-	err := protovalidate.Validate(schema.Spec(r), protovalidate.WithFailFast())
-	if invalid, ok := errors.AsType[*protovalidate.ValidationError](err); ok {
-		return errors.New(describeViolation(schema.Spec(r), invalid.Violations[0]))
-	} else if err != nil {
+	if err := CheckLimits(schema.Spec(r)); err != nil {
 		return err
 	}
 	return k.validate(r)
 }
 
-// describeViolation adds the field's example to the message, because a pattern alone is hard to read.
+// CheckLimits checks the limits that the schema declares for a spec.
+func CheckLimits(spec proto.Message) error {
+	// A request has already passed these limits, but a merged or a restored spec has not.
+	if err := fieldlimit.Check(spec); err != nil {
+		return err
+	}
+	err := protovalidate.Validate(spec, protovalidate.WithFailFast(), protovalidate.WithFilter(protovalidate.FilterFunc(isChecked)))
+	if invalid, ok := errors.AsType[*protovalidate.ValidationError](err); ok {
+		return errors.New(describeViolation(spec, invalid.Violations[0]))
+	}
+	return err
+}
+
+// isChecked exempts a duration of 0 that means the same as no duration.
+func isChecked(m protoreflect.Message, d protoreflect.Descriptor) bool {
+	f, isField := d.(protoreflect.FieldDescriptor)
+	return !isField || !m.Has(f) || !schema.IsEmpty(m, f)
+}
+
+// describeViolation gives ranges their units, and adds the field's example, because a pattern alone is hard to read.
 func describeViolation(spec proto.Message, v *protovalidate.Violation) string {
-	var rules *validate.FieldRules
+	var field protoreflect.FieldDescriptor
 	parent := spec.ProtoReflect().Descriptor()
 	for _, element := range v.Proto.GetField().GetElements() {
-		if field := parent.Fields().ByTextName(element.GetFieldName()); field != nil { // The last may be a oneof.
-			parent, rules = field.Message(), proto.GetExtension(field.Options(), validate.E_Field).(*validate.FieldRules)
+		if f := parent.Fields().ByTextName(element.GetFieldName()); f != nil { // The last may be a oneof.
+			field, parent = f, f.Message()
 		}
 	}
+	if field == nil {
+		return v.String()
+	}
+	if want := schema.Range(field); want != "" && v.FieldValue.IsValid() {
+		path := protovalidate.FieldPathString(v.Proto.GetField())
+		return fmt.Sprintf("%s: invalid value %s (want %s)", path, schema.FormatValue(field, v.FieldValue), want)
+	}
+	rules := schema.Limits(field)
 	if examples := cmp.Or(rules.GetRepeated().GetItems(), rules).GetString().GetExample(); len(examples) > 0 {
 		return fmt.Sprintf("%s (want a value such as %s)", v, examples[0])
 	}

@@ -34,6 +34,7 @@ type Write struct {
 	// Deletion holds the options of a deletion. It may be nil.
 	Deletion *argonv1.DeleteResourceRequest
 
+	read    int64    // See CheckRevision.
 	paths   []string // See Masks.
 	changed *bool    // See MarkChanged.
 }
@@ -49,6 +50,7 @@ type Report struct {
 	Effect string
 
 	afterCommit []func(context.Context) error
+	partial     bool // See Write.MarkPartial.
 }
 
 // Warnf adds a warning to the report. Only a kind's plan may call it.
@@ -62,12 +64,22 @@ func (w Write) AfterCommit(f func(context.Context) error) {
 	w.Report.afterCommit = append(w.Report.afterCommit, f)
 }
 
+// MarkPartial declares that a function given to AfterCommit carries out the rest of the request. A retry with the same
+// request ID is then planned again, so that it cannot succeed without that rest.
+func (w Write) MarkPartial() { w.Report.partial = true }
+
 // Masks reports whether the mask has exactly this path. Otherwise a kind's plan keeps a secret that is absent.
 func (w Write) Masks(path string) bool { return slices.Contains(w.paths, path) }
 
 // Sets reports whether an update changes the field at a path, or repeats its value explicitly.
 func (w Write) Sets(old, r schema.Object, path string) bool {
 	return w.Masks(path) || !schema.EqualAt(old, r, path)
+}
+
+// CheckRevision extends the condition of an update to another record that stores a part of the spec. The resource must
+// show a revision that is at least that of the other record.
+func (w Write) CheckRevision(kind string, other *argonv1.Meta) error {
+	return resource.CheckRevision(kind, other, &argonv1.Meta{Revision: w.read})
 }
 
 // MarkChanged lets a kind's plan report a change of the spec that the record's spec does not show: a new secret.
@@ -134,15 +146,12 @@ func (w Write) update(ctx context.Context, k Kind, from schema.Object, newName s
 	if resource.IsDeleting(old) {
 		return "", errDeleting(k, old)
 	}
-	if len(paths) == 0 {
-		outputOnly := func(path string) bool { return !schema.IsWritable(path) }
-		paths = slices.DeleteFunc(schema.PopulatedPaths(from.ProtoReflect(), ""), outputOnly)
-	}
 	r := proto.CloneOf(old)
 	if err := w.rename(k, r, newName); err != nil {
 		return "", err
 	}
 	w = w.begin(paths)
+	w.read = from.GetMeta().GetRevision()
 	if err := w.prepare(ctx, k, old, r, from); err != nil {
 		return "", err
 	}
@@ -159,6 +168,9 @@ func (w Write) Put(ctx context.Context, k Kind, old, r schema.Object) error {
 	}
 	if err := Validate(k, r); err != nil {
 		return invalid(k, r, err)
+	}
+	if err := w.resolveReferences(old, r); err != nil {
+		return err
 	}
 	return w.begin(nil).finish(ctx, k, old, r)
 }
@@ -318,10 +330,14 @@ func (w Write) find(k Kind, meta *argonv1.Meta) (schema.Object, error) {
 	return r, resource.CheckRevision(k.Name(), r.GetMeta(), meta)
 }
 
-// merge copies the fields at the given paths to a record.
+// merge copies the fields at the given paths, or else the populated fields, to a record.
 func merge(r, from schema.Object, paths []string) error {
 	if project := from.GetMeta().GetProject(); project != "" && record.ProjectKey(project) != r.GetMeta().GetProject() {
 		return errors.New("meta.project is output only: the call selects the project")
+	}
+	if len(paths) == 0 {
+		outputOnly := func(path string) bool { return !schema.IsWritable(path) }
+		paths = slices.DeleteFunc(schema.PopulatedPaths(from.ProtoReflect(), ""), outputOnly)
 	}
 	labels := maps.Clone(r.GetMeta().GetLabels())
 	source := schema.Fill(proto.CloneOf(r), from.GetMeta(), schema.Spec(from)) // SetField needs the record's type.

@@ -123,6 +123,7 @@ func planPlacement(ctx context.Context, w standard.Write, old, v *catalogv1.Volu
 	replicas := cmp.Or(want.GetReplicas(), v.GetDesiredReplicas())
 	switch moves := !schema.EqualAt(old, v, "spec.storage.store"); {
 	case moves && !schema.EqualAt(old, v, "spec.size_bytes"): // A move can start only after the resize.
+		w.MarkPartial()
 		w.AfterCommit(func(ctx context.Context) error { return Update(ctx, w.Env, v.GetMeta(), want) })
 		return planMove(w.State, nil, proto.CloneOf(old), want, w.Env.Now())
 	case moves:

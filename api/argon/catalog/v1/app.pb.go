@@ -243,7 +243,7 @@ var File_argon_catalog_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x1aargon/catalog/v1/app.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\x05\n" +
+	"\x1aargon/catalog/v1/app.proto\x12\x10argon.catalog.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\x05\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +

@@ -841,7 +841,7 @@ var File_argon_catalog_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x04\n" +
+	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x04\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12.\n" +
