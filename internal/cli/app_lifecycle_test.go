@@ -29,7 +29,7 @@ func TestAppLifecycleFlags(t *testing.T) {
 		run + "--singleton --update-order start-first": "a singleton never",
 		run + "--job --update-order stop-first":        "no rolling updates",
 		update + "--update-order start-first":          "same volume",
-		update + "--health-timeout -1s":                "invalid health check timeout",
+		update + "--health-timeout -1s":                "health.timeout: invalid value",
 		"volume rename data other":                     "app p",
 	} {
 		if r := runArgon(a.dir, "", strings.Fields(command)...); r.code == 0 || !strings.Contains(r.err, want) {
@@ -59,7 +59,7 @@ func TestBackupHooks(t *testing.T) {
 	if text := fmt.Sprint(redact.Message(db())); strings.Contains(text, `lock"`) {
 		t.Errorf("a support bundle would contain the hooks: %s", text)
 	}
-	a.expect("", update+"--backup-timeout 2h", 1, "invalid backup hook timeout")
+	a.expect("", update+"--backup-timeout 2h", 1, "backup_hooks.timeout: invalid value")
 	a.expect("", update+"--backup-before "+strings.Repeat("x", 20000), 1, "limit")
 	a.expect("", update+"--env A=1 --backup-before= --backup-after=", 0, "")
 	a.expect("", "app rollback db --no-wait", 0, "")

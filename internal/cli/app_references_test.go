@@ -44,7 +44,7 @@ func TestAppWithoutInstancesKeepsItsResources(t *testing.T) {
 		{"volume rm part-2 --yes", "used by app db"},
 		{"volume rm report --yes", "used by app cron"},
 		{"volume rm log-2", "former instance of app ip"},
-		{"network rm back", "still attached"},
+		{"network rm back", "is used by apps db, ip, mac"},
 	} {
 		a.expect("", tt[0], 1, tt[1])
 	}

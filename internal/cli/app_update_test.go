@@ -78,7 +78,7 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--health-interval 9s", "health", "80 9s"},
 		{"--health tcp:81", "health", "81 3s"},
 		{"--update-deadline 10m --on-update-failure rollback", "update", "10m0s 1"},
-		{"--update-deadline -1s", "error", "invalid update deadline"},
+		{"--update-deadline -1s", "error", "update_deadline: invalid value"},
 	} {
 		a.argon("", strings.Fields("app run p --image app --no-wait --volume a:/a:ro,size=16MiB --publish 8080:80 --env A=1 --cap-add KILL "+
 			"--secret key --env-secret KEY=key --on-label key=value --health tcp:80 --health-interval 3s")...)

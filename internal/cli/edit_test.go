@@ -59,7 +59,7 @@ func TestEditDetectsConcurrentChange(t *testing.T) {
 func TestExplain(t *testing.T) {
 	for subject, want := range map[string]string{
 		"firewall":                     "spec.action (allow|deny, required)",
-		"network.spec.bridged.vlan":    "0 to 4094, immutable)\n    The VLAN ID",
+		"network.spec.bridged.vlan":    "at most 4094, immutable)\n    The VLAN ID",
 		"network.spec.bridged.bgpPeer": "password (string, at most 80 bytes, secret)",
 		"network.spec.bridge":          "no field",
 		"none":                         "unsupported kind",

@@ -74,7 +74,7 @@ func TestNotifierRejectsBadInput(t *testing.T) {
 		"--webhook http://h --smtp h:25":  "either a webhook URL or an SMTP server",
 		"--webhook ftp://h/PRIVATE":       "invalid webhook URL",
 		"--webhook http://h --to a@b":     "cannot have a sender",
-		"--webhook http://h --delay -1s":  "delay: must be",
+		"--webhook http://h --delay -1s":  "delay: invalid value",
 		"--smtp h":                        "want HOST:PORT",
 		"--smtp h:25 --from a@b":          "at least one recipient",
 		"--smtp h:25 --from a@b --to ops": "invalid email address",

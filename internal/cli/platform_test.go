@@ -28,7 +28,7 @@ func TestPlatformErrors(t *testing.T) {
 		create + "--kernel initrd":                  "--format kernel",
 		"machine create new --image kernel":         "not a disk image",
 		"machine set direct --arch arm64":           "cannot be changed",
-		"image rm initrd":                           "in use by machine direct",
+		"image rm initrd":                           "is used by machine direct",
 	} {
 		if r := runArgon(a.dir, "", strings.Fields(command)...); r.code == 0 || !strings.Contains(r.err, want) {
 			t.Errorf("%s: exit status %d, %q, want %q", command, r.code, r.err, want)

@@ -328,7 +328,7 @@ func TestApplyChangesSecretAndItsApp(t *testing.T) {
 	const files = `{kind: secret, name: pw, value: %s}
 ---
 {kind: app, name: a, spec: {instances: %d, template: {container: {imageId: app, secrets: [{name: pw}]}}}}`
-	a.expect(fmt.Sprintf(files, "b25l", 1), "apply -f - --no-wait", 0, "created")
+	a.expect(fmt.Sprintf(files, "b25l", 1), "apply -f - --no-wait", 0, "app a: create")
 	a.expect(fmt.Sprintf(files, "dHdv", 2), "apply -f - --no-wait", 0, "instances")
 	a.expect("", "secret rm pw", 1, "secret pw is used by app a,")
 }

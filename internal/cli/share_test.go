@@ -38,7 +38,7 @@ func TestShareRefusals(t *testing.T) {
 	}
 
 	for want, request := range map[string]func(context.Context) error{
-		"in use by app web": func(ctx context.Context) error {
+		"is used by app web": func(ctx context.Context) error {
 			_, err := a.client.Resources.DeleteResource(ctx, &argonv1.DeleteResourceRequest{Kind: "share", Name: "files", AcceptLoss: true})
 			return err
 		},

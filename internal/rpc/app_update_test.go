@@ -133,7 +133,7 @@ func TestSetAppRejects(t *testing.T) {
 		"list volumes in spec.volumes":       func(s *argonv1.AppSpec) { s.Template.Container.Mounts = []*argonv1.Mount{{Path: "/x"}} },
 		"checkpointInterval applies only to": func(s *argonv1.AppSpec) { s.Template.CheckpointInterval = durationpb.New(time.Hour) },
 		"cannot resume from a checkpoint":    func(s *argonv1.AppSpec) { s.Template.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME },
-		"invalid update deadline":            func(s *argonv1.AppSpec) { s.UpdateDeadline = durationpb.New(time.Millisecond) },
+		"update_deadline: invalid value":     func(s *argonv1.AppSpec) { s.UpdateDeadline = durationpb.New(time.Millisecond) },
 		"unknown OnUpdateFailure value":      func(s *argonv1.AppSpec) { s.OnUpdateFailure = 9 },
 	} {
 		spec := dbSpec()

@@ -35,15 +35,15 @@ func TestDevicePoolGrants(t *testing.T) {
 func TestInvalidSchedulingSettings(t *testing.T) {
 	w := newTenants(t)
 	for want, spec := range map[string]string{
-		"invalid start order":    `"startOrder": 10001`,
-		"invalid start delay":    `"startOrder": 1, "startDelay": "-1s"`,
-		"requires a start order": `"startDelay": "5s"`,
-		"invalid label":          `"serverLabels": {"": "x"}`,
-		"invalid CPU set":        `"cpuset": "0-2000000000"`,
-		"invalid huge page size": `"hugePageBytes": 4096`,
-		"not a multiple":         `"hugePageBytes": 1073741824`,
-		"not_found":              `"devicePools": ["missing"]`,
-		"checkpoints are not":    `"devicePools": ["gpu"], "checkpointInterval": "60s"`,
+		"start_order: invalid value": `"startOrder": 10001`,
+		"start_delay: invalid value": `"startOrder": 1, "startDelay": "-1s"`,
+		"requires a start order":     `"startDelay": "5s"`,
+		"invalid label":              `"serverLabels": {"": "x"}`,
+		"invalid CPU set":            `"cpuset": "0-2000000000"`,
+		"invalid huge page size":     `"hugePageBytes": 4096`,
+		"not a multiple":             `"hugePageBytes": 1073741824`,
+		"not_found":                  `"devicePools": ["missing"]`,
+		"checkpoints are not":        `"devicePools": ["gpu"], "checkpointInterval": "60s"`,
 	} {
 		w.root.fails(want, "CreateMachine", newMachine, "a", ", "+spec)
 	}

@@ -110,7 +110,7 @@ var kindSamples = map[string]kindSample{
 	"machine": {
 		first: machineSample(`"cpus": 1, "replicas": 1`), second: machineSample(`"cpus": 2, "replicas": 2`), other: `{"image": "disk", "stopped": true}`,
 		invalid: map[string]string{
-			machineSample(`"cpus": 256`): "vCPU count", machineSample(`"volumeIds": ["web"]`): "disk of machine web",
+			machineSample(`"cpus": 256`): "cpus: invalid value", machineSample(`"volumeIds": ["web"]`): "disk of machine web",
 			machineSample(`"cd": "disk"`): "not a CD", machineSample(`"shares": [{"name": "none"}]`): "does not exist",
 			machineSample(`"directBoot": {"kernel": "disk"}`): "--format kernel",
 		},

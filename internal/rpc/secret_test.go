@@ -137,7 +137,7 @@ func TestInvalidSecretRefs(t *testing.T) {
 		code connect.Code
 		want string
 	}{
-		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist [CREATE secret none]`},
+		{[]*argonv1.SecretRef{{Name: "none"}}, connect.CodeNotFound, `secret "none" does not exist [LIST secret]`},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Path: "/a"}}, connect.CodeInvalidArgument, "mutually exclusive"},
 		{[]*argonv1.SecretRef{{Name: "key", Mode: "4755"}}, connect.CodeInvalidArgument, "invalid mode"},
 		{[]*argonv1.SecretRef{{Name: "key", Variable: "A", Uid: new(uint32)}}, connect.CodeInvalidArgument, "apply only to files"},

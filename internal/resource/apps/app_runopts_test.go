@@ -22,7 +22,7 @@ func TestInvalidRunOptions(t *testing.T) {
 		{`user: "-1"`, "invalid user"},
 		{`command: ["", "x"]`, "executable is empty"},
 		{`stop_signal: "SIGNONE"`, "invalid stop signal"},
-		{`shm_bytes: 1000000000000000`, "invalid size"},
+		{`shm_bytes: 1000000000000000`, "want at most 16 TiB"},
 		{`tmpfs {path: "cache"}`, "invalid tmpfs path"},
 		{`tmpfs {path: "/data/"}`, "already in use"},
 		{`tmpfs {path: "/a"} tmpfs {path: "/a/"}`, "already in use"},
@@ -47,7 +47,7 @@ func TestInvalidRunOptions(t *testing.T) {
 		{`extra_hosts {name: "a\nb" address: "::1"}`, "invalid extra host name"},
 		{`extra_hosts {name: "a" address: "b"}`, "invalid IP address"},
 		{`dns_servers: "dns.example"`, "invalid IP address"},
-		{`dns_servers: ["::1", "::2", "::3"]`, "too many"},
+		{`dns_servers: ["::1", "::2", "::3"]`, "no more than 2"},
 		{`dns_search: "a b"`, "invalid DNS search domain"},
 		{`dns_options: "ndots:x"`, "invalid DNS option"},
 	} {

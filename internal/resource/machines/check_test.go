@@ -2,6 +2,7 @@ package machines
 
 import (
 	"cmp"
+	"slices"
 	"testing"
 	"time"
 
@@ -28,27 +29,27 @@ func TestCheckMachine(t *testing.T) {
 		t.Errorf("request with defaults = %v", req)
 	}
 	for wantErr, change := range map[string]func(*argonv1.Machine){
-		"machine name":        func(r *argonv1.Machine) { r.Meta.Name = "Web" },
-		"invalid vCPU count":  func(r *argonv1.Machine) { r.Spec.Cpus = 1000 },
-		"multiple of 1 MiB":   func(r *argonv1.Machine) { r.Spec.MemoryBytes = 20*resource.MiB + 1 },
-		"invalid memory size": func(r *argonv1.Machine) { r.Spec.MemoryBytes = resource.MiB },
-		"acceleration":        func(r *argonv1.Machine) { r.Spec.Acceleration = 9 },
-		"stop timeout":        func(r *argonv1.Machine) { r.Spec.StopTimeout = durationpb.New(100000 * time.Second) },
+		"machine name":          func(r *argonv1.Machine) { r.Meta.Name = "Web" },
+		"cpus: invalid value":   func(r *argonv1.Machine) { r.Spec.Cpus = 1000 },
+		"multiple of 1 MiB":     func(r *argonv1.Machine) { r.Spec.MemoryBytes = 20*resource.MiB + 1 },
+		"invalid memory size":   func(r *argonv1.Machine) { r.Spec.MemoryBytes = resource.MiB },
+		"acceleration":          func(r *argonv1.Machine) { r.Spec.Acceleration = 9 },
+		"stop_timeout: invalid": func(r *argonv1.Machine) { r.Spec.StopTimeout = durationpb.New(100000 * time.Second) },
 		"an image, a volume or an installation CD is required": func(r *argonv1.Machine) { r.Spec.Image = "" },
 		"too many disks: 17":     func(r *argonv1.Machine) { r.Spec.VolumeIds = make([]string, 16) },
 		"too many networks: 9":   func(r *argonv1.Machine) { r.Spec.Networks = networks.BlankInterfaces(9) },
-		"want bios or uefi":      func(r *argonv1.Machine) { r.Spec.Firmware = 9 },
+		"unknown Firmware":       func(r *argonv1.Machine) { r.Spec.Firmware = 9 },
 		"invalid public SSH key": func(r *argonv1.Machine) { r.Spec.CloudInit = &argonv1.CloudInit{SshKeys: []string{"x"}} },
 		"specified twice":        func(r *argonv1.Machine) { r.Spec.Image, r.Spec.VolumeIds = "", []string{"a", "a"} },
 		"apply only to a new disk": func(r *argonv1.Machine) {
 			r.Spec.Image, r.Spec.VolumeIds, r.Spec.DiskBytes = "", []string{"a"}, resource.MiB
 		},
-		"too many disks":  func(r *argonv1.Machine) { r.Spec.VolumeIds = make([]string, 17) },
-		"port 0":          func(r *argonv1.Machine) { r.Spec.Ports = ports(0, 80) },
-		"port 65536":      func(r *argonv1.Machine) { r.Spec.Ports = ports(80, 65536) },
-		"published twice": func(r *argonv1.Machine) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
+		"too many disks":                  func(r *argonv1.Machine) { r.Spec.VolumeIds = make([]string, 17) },
+		"cluster_port: invalid value 0":   func(r *argonv1.Machine) { r.Spec.Ports = ports(0, 80) },
+		"guest_port: invalid value 65536": func(r *argonv1.Machine) { r.Spec.Ports = ports(80, 65536) },
+		"published twice":                 func(r *argonv1.Machine) { r.Spec.Ports = append(ports(80, 80), ports(80, 81)...) },
 		"too many published ports": func(r *argonv1.Machine) {
-			r.Spec.Ports = make([]*argonv1.PublishedPort, record.MaxPorts+1)
+			r.Spec.Ports = slices.Repeat(ports(80, 80), record.MaxPorts+1)
 		},
 	} {
 		t.Run(wantErr, func(t *testing.T) {

@@ -30,10 +30,6 @@ func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 		if i >= 0 && len(n.GetAddresses()) == 0 {
 			n.Addresses = had[i].GetAddresses()
 		}
-		hasMAC := func(other *argonv1.NetworkInterface) bool { return other.GetMac() == had[i].GetMac() }
-		if i >= 0 && n.GetMac() == "" && !isPlaced(m) && !slices.ContainsFunc(m.GetSpec().GetNetworks(), hasMAC) {
-			n.Mac = had[i].GetMac()
-		}
 	}
 	if err := networks.CheckMACsFree(st, m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
 		return err

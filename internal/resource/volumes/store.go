@@ -90,6 +90,8 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 	if m := v.GetMove(); m != nil {
 		switch {
 		case driver.Constraints(req.GetStorage()) != nil || req.GetReplicas() != 0 && req.GetReplicas() != v.GetDesiredReplicas():
+		case target == m.GetStore():
+			return nil
 		case target == driver.StoreName(v):
 			driver.CancelMove(v, now)
 			return nil
