@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/capability"
@@ -27,6 +26,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // RunSupervised is like Run for a server that runs its guests in QEMU and whose parent process is a
@@ -185,7 +185,7 @@ func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.P
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}
 	if withCeph {
-		ports.Storage, ports.StorageHosts, ports.StorageGroup = cephrecord.Ports(), cephHosts, cephmount.ClientGroup
+		ports.Storage, ports.StorageHosts, ports.StorageGroup = driver.DaemonPorts(), cephHosts, cephmount.ClientGroup
 	}
 	return ports
 }

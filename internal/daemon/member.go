@@ -20,9 +20,9 @@ import (
 	"github.com/argon-cluster/argon/internal/controller/keyrotation"
 	"github.com/argon-cluster/argon/internal/controller/notify"
 	"github.com/argon-cluster/argon/internal/controller/subvolumes"
+	"github.com/argon-cluster/argon/internal/controller/taskloop"
 	"github.com/argon-cluster/argon/internal/controller/webconsole"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
-	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/share"
 )
 
@@ -219,7 +219,7 @@ func (s *server) leaderLoops(m *components, guard *quarantine.Guard) map[string]
 		"console IP":   webconsole.IPLeader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
 		"certificate":  (&webconsole.CertificateLeader{Vault: m.consoleVault(), Log: s.Log}).Run,
 		"key rotation": (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
-		"task":         tasks.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
+		"task":         taskloop.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
 		"backup":       backupjob.Leader{Env: s.Env(), Guard: guard}.Run,
 		"notification": notify.Leader{Env: s.Env(), Warnings: clusters.Warnings}.Run,
 	}

@@ -211,6 +211,9 @@ func admitUUID(next *catalog.State, txn *catalog.Txn, w catalog.Write) error {
 
 // MachineWithUUID returns the machine in the selected project that has a system UUID, or nil.
 func MachineWithUUID(st *catalog.State, uuid, exceptID string) *catalogv1.Machine {
+	if uuid == "" {
+		return nil
+	}
 	for m := range st.Machines.InProject() {
 		if m.GetMeta().GetId() != exceptID && strings.EqualFold(record.SystemUUID(m), uuid) {
 			return m

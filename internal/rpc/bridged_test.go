@@ -182,6 +182,6 @@ func TestNICs(t *testing.T) {
 		t.Errorf("VLAN that server b does not support: %v", phones)
 	}
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 20}, resource.ReasonInUse, "network phones")
-	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, resource.ReasonInvalid, "to 4094")
+	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 4095}, resource.ReasonInvalid, "at most 4094")
 	refused(&argonv1.Bridged{Bridge: "eth0", Vlan: 21, Nic: true}, resource.ReasonInvalid, "gets its own bridge")
 }

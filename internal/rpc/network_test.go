@@ -136,7 +136,7 @@ func TestNetworks(t *testing.T) {
 	}
 
 	err = client.Delete[*argonv1.Network](w.t.Context(), w.client, "free")
-	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "machine first is still attached") {
+	if reasonOf(err) != resource.ReasonInUse || !strings.Contains(err.Error(), "is used by machine first") {
 		t.Errorf("remove a network in use: %v", err)
 	}
 	_, err = create("empty", overlay("172.16.0.0/16"))

@@ -57,7 +57,7 @@ func TestShare(t *testing.T) {
 	dev.must("grep first /mnt/old/file && umount /mnt/old")
 	c.Argon(s, "share", "rm", "old", "--yes")
 
-	if said := c.ArgonFails(s, "share", "rm", "home", "--yes"); !strings.Contains(said, "in use by machine dev") {
+	if said := c.ArgonFails(s, "share", "rm", "home", "--yes"); !strings.Contains(said, "is used by machine dev") {
 		t.Errorf("removing a mounted share: %s", said)
 	}
 	c.Argon(s, "share", "deny", "home", "machine/dev")

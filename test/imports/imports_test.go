@@ -46,6 +46,23 @@ func TestImportOrder(t *testing.T) {
 	}
 }
 
+// Other packages ask volume/driver what a store can do and what it needs.
+func TestCephStaysBehindTheDriver(t *testing.T) {
+	allowed := []string{
+		"volume/driver", "agent/rbdimage", "resource/stores", "cli/store", "cli/disk", // the store itself
+		"controller/subvolumes", "agent/app", "app/container/setup", "share/archive", // shares in CephFS
+		"daemon", "rpc/backend", // composition
+"cluster/recovery", // It fences the clients of the lost cluster.
+	}
+	isCeph := func(pkg string) bool { return strings.Contains(pkg, "/ceph") }
+	for pkg, imports := range readGraph(t) {
+		i := slices.IndexFunc(imports, isCeph)
+		if i >= 0 && !isCeph(pkg) && !slices.Contains(allowed, strings.TrimPrefix(pkg, "internal/")) {
+			t.Errorf("%s imports %s: use volume/driver", pkg, imports[i])
+		}
+	}
+}
+
 func TestBinariesExcludeTestSupport(t *testing.T) {
 	graph := readGraph(t)
 	if len(graph["cmd/argon"]) == 0 {

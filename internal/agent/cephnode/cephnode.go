@@ -29,6 +29,7 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -140,7 +141,7 @@ func PortsBlocked(runDir string) bool {
 func (r *Reconciler) guardPorts(st *catalog.State) error {
 	block, hosts := true, []netip.Addr(nil)
 	if cephrecord.DeployedStore(st) == nil {
-		hosts = cephrecord.ExternalAddresses(st)
+		hosts = driver.ExternalAddresses(st)
 		block = len(hosts) > 0
 	}
 	if r.BlockPorts == nil || block == PortsBlocked(r.RunDir) && slices.Equal(hosts, r.blockedHosts) {

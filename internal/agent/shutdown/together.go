@@ -7,11 +7,11 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file coordinates servers that stop at the same time. See docs/decisions/0083.
@@ -225,7 +225,7 @@ func hasDependents(st *catalog.State, serverID string) bool {
 		}
 	}
 	forQuorum := isVoter(st, serverID) && (!quorumRemains(st, serverID) || record.ShuttingDown(st.Cluster))
-	if !forQuorum && !cephrecord.RunsCeph(cephrecord.DeployedStore(st), serverID) {
+	if !forQuorum && !driver.Deployed(st).RunsOn(serverID) {
 		return false
 	}
 	for id := range st.Leases.All() {

@@ -5,7 +5,6 @@ package cephrecord
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -60,10 +59,6 @@ func RunsCeph(s *catalogv1.Store, serverID string) bool {
 	return MonitorOn(s, serverID) != nil || len(OSDsOn(s, serverID)) > 0
 }
 
-// SpareReplicas returns the number of replicas that a deployed store can lose and still serve I/O.
-// Ceph's min_size is size - size/2.
-func SpareReplicas(d *argonv1.CephDeployment) int { return int(d.GetReplicas() / 2) }
-
 // DropCephServers deletes the monitors and disks of the selected servers from a deployment.
 func DropCephServers(d *argonv1.CephDeployment, drop func(serverID string) bool) {
 	d.Monitors = slices.DeleteFunc(d.Monitors, func(m *argonv1.CephMonitor) bool { return drop(m.GetServerId()) })
@@ -75,30 +70,6 @@ func DropCephServers(d *argonv1.CephDeployment, drop func(serverID string) bool)
 func DeployedStore(st *catalog.State) *catalogv1.Store {
 	for s := range st.Stores.Values() {
 		if s.GetDeployment() != nil {
-			return s
-		}
-	}
-	return nil
-}
-
-// ExternalAddresses returns the sorted addresses of the daemons of all external stores. A storage network usually
-// admits the servers by their addresses, so a workload must not reach these daemons through its server.
-func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
-	for s := range st.Stores.Values() {
-		for _, text := range s.GetStatus().GetDaemonAddresses() {
-			if a, err := netip.ParseAddr(text); err == nil {
-				list = append(list, a)
-			}
-		}
-	}
-	slices.SortFunc(list, netip.Addr.Compare)
-	return slices.Compact(list)
-}
-
-// StoreWithKey returns the store whose CephX key is in the named secret, or nil.
-func StoreWithKey(st *catalog.State, secret string) *catalogv1.Store {
-	for s := range st.Stores.Values() {
-		if s.GetCeph().GetKeySecret() == secret && st.Project() == "" { // Store keys are in the default project.
 			return s
 		}
 	}
@@ -125,12 +96,3 @@ const (
 	FirstDaemonPort   = 6800
 	LastDaemonPort    = 7300
 )
-
-// Ports returns every TCP port on which the daemons may listen.
-func Ports() []uint16 {
-	ports := []uint16{MonitorPort, LegacyMonitorPort}
-	for port := uint16(FirstDaemonPort); port <= LastDaemonPort; port++ {
-		ports = append(ports, port)
-	}
-	return ports
-}

@@ -11,7 +11,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -22,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // define collects the records that a restore needs in order to recreate the subject (invariant B1).
@@ -182,7 +182,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 	}
 	secrets := slices.DeleteFunc(permanent(st, &st.Secrets), func(s *catalogv1.Secret) bool {
 		return s.GetMeta().GetProject() == record.InternalProject ||
-			cephrecord.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
+			driver.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
 	})
 	for _, u := range d.GetUsers() {
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, access.TOTPSecretName(u)))

@@ -8,8 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // vxlans is the prefix of the names of VXLAN devices (layout.Network.Tunnel).
@@ -34,7 +34,7 @@ func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	if len(u.Storage) == 0 {
 		return nil
 	}
-	toStorage, err := matchEndpoints(c, t, "storage", u.Storage, cephrecord.Ports())
+	toStorage, err := matchEndpoints(c, t, "storage", u.Storage, driver.DaemonPorts())
 	r := rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "storage_ports", Type: nftables.ChainTypeFilter,
 		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,

@@ -6,7 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // The default range of TCP ports that servers listen on for each other and for administrators.
@@ -26,13 +26,11 @@ type Underlay struct {
 
 // UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
 func UnderlayOf(st *catalog.State, serverID string) Underlay {
-	u := Underlay{Storage: cephrecord.ExternalAddresses(st)}
+	u := Underlay{Storage: driver.ExternalAddresses(st)}
 	for port := uint16(firstClusterPort); port <= lastClusterPort; port++ {
 		u.Ports = append(u.Ports, port)
 	}
-	if cephrecord.DeployedStore(st) != nil {
-		u.Ports = append(u.Ports, cephrecord.Ports()...)
-	}
+	u.Ports = append(u.Ports, driver.Deployed(st).Ports()...)
 	for s := range st.Servers.Values() {
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
 			if a, err := netip.ParseAddr(text); err == nil {

@@ -159,7 +159,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 	for _, i := range resource.SortByName(st.ImagesOn(id)) {
 		left = append(left, record.Hintf("copy of image %s", record.QualifiedName(i)))
 	}
-	return append(left, resource.PlainHints(CephDependencies(st, id))...)
+	return append(left, resource.PlainHints(driver.Deployed(st).Needs(id))...)
 }
 
 // machineWaits describes why a machine is still on a drained server.
@@ -256,7 +256,7 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	if len(fewer) > 0 {
 		costs = append(costs, "rebuilt from the other replicas: "+describe.Names("volume", fewer))
 	}
-	if needed := CephDependencies(st, id); len(needed) > 0 {
+	if needed := driver.Deployed(st).Needs(id); len(needed) > 0 {
 		costs = append(costs, "rebuilt if Ceph has other replicas and a quorum, and otherwise lost: "+strings.Join(needed, ", "))
 	}
 	return costs

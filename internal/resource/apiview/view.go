@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file contains the pure functions that convert records to API views.
@@ -43,7 +44,7 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for range placement.ReplicasOn(st, id) {
 		v.Replicas++
 	}
-	v.Disks = append(diskViews(st, s), osdViews(st, s)...)
+	v.Disks = append(diskViews(st, s), driver.Deployed(st).DiskViews(s)...)
 	blockers := DrainBlockers(st, s)
 	v.Draining, v.Hints = resource.Texts(blockers), resource.Actionable(blockers...)
 	for _, d := range s.GetDisks() {

@@ -197,3 +197,16 @@ func appWarnings(app *catalogv1.App) []Warning {
 	hint := record.Hintf("%s %s: %s", record.AppNoun(app), app.GetMeta().GetName(), app.GetProblem())
 	return []Warning{About("app-update-paused", app, hint)}
 }
+
+// StoreWarnings returns a warning for each store that needs attention.
+func StoreWarnings(st *catalog.State) (warnings []Warning) {
+	for _, s := range resource.SortedRecords(&st.Stores) {
+		if status := s.GetStatus(); status.GetHealth() > argonv1.StoreHealth_STORE_HEALTH_HEALTHY {
+			health := record.FormatEnum(status.GetHealth())
+			warnings = append(warnings,
+				About("store-"+health, s, record.Hintf("store %s is %s: %s", s.GetMeta().GetName(), health,
+					status.GetDetail())))
+		}
+	}
+	return warnings
+}

@@ -12,7 +12,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -32,8 +31,8 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	for i := range st.Images.Values() {
 		t.addImage(i)
 	}
-	if s := cephrecord.DeployedStore(st); s.GetDeployment().GetCreated() {
-		t.addStore(s)
+	if store := driver.Deployed(st); store.Redundancy().Created {
+		t.addStore(store.Name(), store.Redundancy())
 	}
 	if reserve.GetMoreUnknown() {
 		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN,
@@ -114,28 +113,20 @@ func (t *tolerance) addVolume(v *catalogv1.Volume) {
 
 // addStore adds the monitors and the replicas of the deployed Ceph store. It assumes that any set of
 // servers shares some placement group.
-func (t *tolerance) addStore(s *catalogv1.Store) {
-	d, name := s.GetDeployment(), s.GetMeta().GetName()
-	var monitors []string
-	for _, m := range d.GetMonitors() {
-		monitors = append(monitors, m.GetServerId())
-	}
-	t.addQuorum(monitors, "monitors of store "+name)
-	servers, failed, zones := map[string]bool{}, map[string]bool{}, map[string]bool{}
-	for _, disk := range d.GetDisks() {
-		if id := disk.GetServerId(); disk.GetPhase() == cephrecord.OSDActive || disk.GetPhase() == cephrecord.OSDDraining {
-			servers[id], zones[outerZone(t.st.Servers.Get(id))] = true, true
-			if s.GetStatus().GetRedundancyReduced() && (!disk.GetUp() || !placement.Alive(t.st, id)) {
-				failed[id] = true
-			}
+func (t *tolerance) addStore(name string, r driver.Redundancy) {
+	t.addQuorum(r.Voters, "monitors of store "+name)
+	failed, zones := 0, map[string]bool{}
+	for id, up := range r.DisksUp {
+		zones[outerZone(t.st.Servers.Get(id))] = true
+		if r.Reduced && (!up || !placement.Alive(t.st, id)) {
+			failed++
 		}
 	}
-	replicas, spare := int(d.GetReplicas()), cephrecord.SpareReplicas(d)
-	if len(zones) < replicas { // One zone can hold several replicas.
-		t.require(slices.Collect(maps.Keys(servers)), len(servers)-spare)
+	if len(zones) < r.Replicas { // One zone can hold several replicas.
+		t.require(slices.Collect(maps.Keys(r.DisksUp)), len(r.DisksUp)-r.Spare)
 	}
-	t.lower(spare-len(failed), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS,
-		"store %s has %d of %d replicas, %d needed", name, max(0, replicas-len(failed)), replicas, replicas-spare)
+	t.lower(r.Spare-failed, argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_REPLICAS,
+		"store %s has %d of %d replicas, %d needed", name, max(0, r.Replicas-failed), r.Replicas, r.Replicas-r.Spare)
 }
 
 func (t *tolerance) addImage(i *catalogv1.Image) {

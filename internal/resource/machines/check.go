@@ -9,7 +9,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/network"
@@ -19,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
@@ -88,11 +88,10 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
 		}
-		store := cephrecord.DeployedStore(st)
-		if store != nil && !p.GetUdp() && slices.Contains(cephrecord.Ports(), uint16(p.GetClusterPort())) {
+		if store := driver.Deployed(st); !p.GetUdp() && slices.Contains(store.Ports(), uint16(p.GetClusterPort())) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: port %s is reserved for the Ceph daemons of store %s: publish another port",
-				is, word, store.GetMeta().GetName())
+				is, word, store.Name())
 		}
 		for _, s := range resource.SortedRecords(&st.Servers) {
 			if what := reservedPortUse(s, p); what != "" {

@@ -15,12 +15,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // CheckMounts validates an app's volume mounts and cleans their paths.
@@ -102,7 +102,7 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 			return resource.Errorf(resource.ReasonNotFound, "%s: secret %q does not exist", is, use.GetName()).
 				Suggest(resource.Remedy(resource.ActionCreate, "secret", use.GetName()))
 		}
-		if store := cephrecord.StoreWithKey(st, use.GetName()); store != nil {
+		if store := driver.StoreWithKey(st, use.GetName()); store != nil {
 			return resource.Errorf(resource.ReasonNotAllowed,
 				"%s: secret %s is the key of store %s, and cannot be given to a workload",
 				is, use.GetName(), store.GetMeta().GetName())

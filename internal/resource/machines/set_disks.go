@@ -198,7 +198,7 @@ func attach(w standard.Write, m *catalogv1.Machine, v *catalogv1.Volume) error {
 		m.Run.Detaching = without(m.GetRun().GetDetaching(), []string{id})
 		return nil
 	}
-	err := cmp.Or(volumes.CheckFree(st, v, "attach to "+subject(m).String()), volumes.CheckImportComplete(v), checkCephClient(st, m, v))
+	err := cmp.Or(volumes.CheckFree(st, v, "attach to "+subject(m).String()), volumes.CheckImportComplete(v), checkStoreClient(st, m, v))
 	if err != nil {
 		return err
 	}
@@ -234,11 +234,11 @@ func createDisk(w standard.Write, m *catalogv1.Machine, want volumes.CreateOptio
 		return err
 	}
 	m.Spec.VolumeIds = append(m.Spec.VolumeIds, v.GetMeta().GetId())
-	return checkCephClient(w.State, m, v)
+	return checkStoreClient(w.State, m, v)
 }
 
-// checkCephClient returns an error if the server of a running machine lacks the Ceph client for a new disk.
-func checkCephClient(st *catalog.State, m *catalogv1.Machine, v *catalogv1.Volume) error {
+// checkStoreClient returns an error if the server of a running machine lacks the Ceph client for a new disk.
+func checkStoreClient(st *catalog.State, m *catalogv1.Machine, v *catalogv1.Volume) error {
 	if at := m.GetAssignment().GetServerId(); at != "" {
 		if err := driver.CheckClient(st, v, at); err != nil {
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", subject(m), err)

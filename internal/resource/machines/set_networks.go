@@ -31,7 +31,7 @@ func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 			n.Addresses = had[i].GetAddresses()
 		}
 	}
-	if err := networks.CheckMACsFree(st, m.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
+	if err := networks.CheckMACsFree(st, old.GetMeta().GetName(), m.GetSpec().GetNetworks()); err != nil {
 		return err
 	}
 	if m.GetAssignment().GetServerId() == "" {

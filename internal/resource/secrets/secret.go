@@ -17,12 +17,12 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Service implements the operations of SecretService.
@@ -94,7 +94,7 @@ func updateApps(ctx context.Context, w standard.Write, s *catalogv1.Secret) erro
 
 // checkNotStoreKey returns an error if a secret holds the key of a Ceph store.
 func checkNotStoreKey(st *catalog.State, name string) error {
-	if store := cephrecord.StoreWithKey(st, name); store != nil {
+	if store := driver.StoreWithKey(st, name); store != nil {
 		return resource.Errorf(resource.ReasonInUse, "%s is the key of store %s: change or remove the store instead",
 			resource.Object{Kind: "secret", Name: name}, store.GetMeta().GetName())
 	}
@@ -152,7 +152,7 @@ func withLatest(st *catalog.State, app *catalogv1.App, s *catalogv1.Secret, now 
 
 func show(st *catalog.State, _ authz.Rights, s *catalogv1.Secret, out *argonv1.Secret) bool {
 	name := s.GetMeta().GetName()
-	if store := cephrecord.StoreWithKey(st, name); store != nil {
+	if store := driver.StoreWithKey(st, name); store != nil {
 		out.Meta.ManagedBy = "store " + store.GetMeta().GetName()
 	} else if r := s.GetRegistry(); r != nil {
 		out.Meta.ManagedBy = "registry " + r.GetHost()

@@ -13,7 +13,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -126,10 +125,8 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	}
 	after := st.Clone()
 	after.Servers.Put(id, next)
-	if store := cephrecord.DeployedStore(st); len(cephrecord.OSDsOn(store, id)) > 0 {
-		if err := stores.CheckReplicas(after, store); err != nil {
-			return err
-		}
+	if err := stores.CheckEvacuation(after, id); err != nil {
+		return err
 	}
 	var stuck, local []string
 	for _, v := range resource.SortByName(st.VolumesOn(id)) {

@@ -112,7 +112,7 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	if force {
 		return nil
 	}
-	if needed := apiview.CephDependencies(st, id); len(needed) > 0 {
+	if needed := driver.Deployed(st).Needs(id); len(needed) > 0 {
 		return resource.Errorf(resource.ReasonInUse, "%s has %s, so the server cannot be removed",
 			resource.Object{Kind: "server", Name: name}, strings.Join(needed, ", ")).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))

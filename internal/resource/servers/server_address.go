@@ -7,11 +7,11 @@ import (
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // SetServer changes a server's labels, address or data address. An address change is forwarded to
@@ -42,7 +42,7 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		return nil, resource.Errorf(resource.ReasonInUse, "server %s: address %s is the console IP: choose another address", name, ip)
 	}
 	id := server.GetMeta().GetId()
-	if m := cephrecord.MonitorOn(cephrecord.DeployedStore(st), id); m != nil && address != "" && address != m.GetAddress() {
+	if fixed := driver.Deployed(st).FixedAddress(id); fixed != "" && address != "" && address != fixed {
 		return nil, resource.Errorf(resource.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change",
 			resource.Object{Kind: "server", Name: name}).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))

@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -60,12 +59,12 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 				resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
 		}
 	}
-	store := cephrecord.DeployedStore(st)
-	if cephrecord.RunsCeph(store, next.GetMeta().GetId()) &&
+	store := driver.Deployed(st)
+	if store.RunsOn(next.GetMeta().GetId()) &&
 		(!record.HasRole(next, record.RoleStore) || !record.HasRole(next, record.RoleVote)) {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s needs the store and vote roles to run Ceph for store %s: evacuate it and remove its Ceph disks first",
-			resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, store.GetMeta().GetName())
+			resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, store.Name())
 	}
 	if record.HasRole(next, record.RoleStore) {
 		return nil

@@ -91,7 +91,7 @@ func checkConflicts(st *catalog.State, name string, external *argonv1.CephConnec
 		return checkPortsFree(st, name)
 	}
 	key := external.GetKeySecret()
-	if key != "" && (cephrecord.StoreWithKey(st, key) != nil ||
+	if key != "" && (driver.StoreWithKey(st, key) != nil ||
 		len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return resource.Errorf(resource.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
 	}
@@ -100,7 +100,7 @@ func checkConflicts(st *catalog.State, name string, external *argonv1.CephConnec
 
 // checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
 func checkPortsFree(st *catalog.State, store string) error {
-	reserved := cephrecord.Ports()
+	reserved := driver.DaemonPorts()
 	check := func(noun, name string, spec *argonv1.MachineSpec) error {
 		for _, p := range spec.GetPorts() {
 			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
@@ -159,7 +159,7 @@ func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *c
 	}
 	store.Deployment.Replicas = cmp.Or(spec.GetReplicas(), uint32(min(resource.MaxReplicas, len(cephlayout.DataServers(st, store)))))
 	cephlayout.AddMonitors(st, store)
-	return CheckReplicas(st, store)
+	return checkDataServers(st, store)
 }
 
 func storeWarnings(s *catalogv1.Store) []string {

@@ -145,7 +145,7 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error
 		s.Env.SetChangedBy(ctx, st, next.GetMeta())
 		txn.Put(next)
 		if req.GetLeaving() {
-			return CheckReplicas(st, next)
+			return checkDataServers(st, next)
 		}
 		if disks[i].GetPhase() >= cephrecord.OSDStopping {
 			return resource.Errorf(resource.ReasonBeingRemoved,
@@ -155,8 +155,8 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) error
 	})
 }
 
-// CheckReplicas returns an error unless a deployed store has a server for each replica.
-func CheckReplicas(st *catalog.State, s *catalogv1.Store) error {
+// checkDataServers returns an error unless a deployed store has a server for each replica.
+func checkDataServers(st *catalog.State, s *catalogv1.Store) error {
 	name, replicas := s.GetMeta().GetName(), int(s.GetDeployment().GetReplicas())
 	if replicas < 1 || replicas > resource.MaxReplicas {
 		return resource.Invalidf("%s: invalid number of replicas %d (want 1 to %d)", subject(name), replicas, resource.MaxReplicas)
@@ -165,6 +165,14 @@ func CheckReplicas(st *catalog.State, s *catalogv1.Store) error {
 		return resource.Errorf(resource.ReasonNoCapacity,
 			"%s would have disks on %s, too few for %s: add a disk first, or keep fewer replicas",
 			subject(name), english.Plural(servers, "server", ""), english.Plural(replicas, "replica", ""))
+	}
+	return nil
+}
+
+// CheckEvacuation returns an error if the deployed store cannot do without a server, which st marks as evacuating.
+func CheckEvacuation(st *catalog.State, serverID string) error {
+	if store := cephrecord.DeployedStore(st); len(cephrecord.OSDsOn(store, serverID)) > 0 {
+		return checkDataServers(st, store)
 	}
 	return nil
 }

@@ -130,7 +130,7 @@ func expand(ctx context.Context, w standard.Write, old, s *catalogv1.Store) erro
 	}
 	if spec.GetReplicas() != old.GetSpec().GetReplicas() {
 		s.Deployment.Replicas = spec.GetReplicas()
-		if err := CheckReplicas(w.State, s); err != nil {
+		if err := checkDataServers(w.State, s); err != nil {
 			return err
 		}
 		w.Report.Warnings = storeWarnings(s)

@@ -108,7 +108,7 @@ func (c *attachedCall) record(ctx context.Context) {
 	}
 	_ = attempt(ctx, c.env, save) // The next tick retries.
 	close(c.announced)
-	tick := time.NewTicker(progressInterval)
+	tick := time.NewTicker(ProgressInterval)
 	defer tick.Stop()
 	for {
 		changed := c.env.View.ChangedAmong(catalog.KindTask)

@@ -125,7 +125,7 @@ func callerName(ctx context.Context, env *resource.Env) string {
 func persist(ctx context.Context, env *resource.Env, write func(context.Context) error) {
 	for {
 		err := attempt(ctx, env, write)
-		if err == nil || errors.Is(err, catalog.ErrFull) || backoff.Sleep(ctx, progressInterval) != nil {
+		if err == nil || errors.Is(err, catalog.ErrFull) || backoff.Sleep(ctx, ProgressInterval) != nil {
 			return
 		}
 	}

@@ -11,11 +11,10 @@ package placement
 import (
 	"cmp"
 
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Alive reports whether a server holds its lease.
@@ -38,25 +37,7 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 		cpus += m.GetSpec().GetCpus()
 		memory += NeedOf(m).MemoryOn(s)
 	}
-	return cpus, memory + hugePageMemory(s) + cephMemory(cephrecord.DeployedStore(st), s)
-}
-
-const (
-	// osdMemory is Ceph's default osd_memory_target.
-	osdMemory = 4 << 30
-	// monitorMemory covers a monitor, and the manager and the metadata server that run beside it.
-	monitorMemory = 2 << 30
-)
-
-// cephMemory returns the memory that is allocated to a store's daemons on a server. It is at most half
-// of the server's memory, so that a small server can still run workloads.
-func cephMemory(store *catalogv1.Store, s *argonv1.Server) uint64 {
-	id := s.GetMeta().GetId()
-	memory := uint64(len(cephrecord.OSDsOn(store, id))) * osdMemory
-	if cephrecord.MonitorOn(store, id) != nil {
-		memory += monitorMemory
-	}
-	return min(memory, s.GetCapacity().GetMemoryBytes()/2)
+	return cpus, memory + hugePageMemory(s) + driver.Deployed(st).MemoryOn(s)
 }
 
 // provisionedDisk returns the disk space provisioned on a server: the full sizes of its replicas
@@ -95,7 +76,7 @@ func freeCompute(st *catalog.State, s *argonv1.Server, cpus uint32, memory uint6
 	allocatable := AllocatableMemory(s)
 	if extra := record.MemoryOvercommit(st.Cluster.GetSettings()) - record.NoMemoryOvercommit; extra > 0 {
 		// Huge pages and Ceph's memory are always in use, and cannot be overcommitted.
-		allocatable += saturatingSub(allocatable, hugePageMemory(s), cephMemory(cephrecord.DeployedStore(st), s)) / 100 * uint64(extra)
+		allocatable += saturatingSub(allocatable, hugePageMemory(s), driver.Deployed(st).MemoryOn(s)) / 100 * uint64(extra)
 	}
 	return saturatingSub(have.GetCpus()*record.CPUOvercommit(st.Cluster.GetSettings()), cpus), saturatingSub(allocatable, memory)
 }

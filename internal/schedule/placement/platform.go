@@ -8,8 +8,8 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file matches workloads to architectures and hypervisors.
@@ -24,7 +24,7 @@ func isXenServer(s *argonv1.Server) bool { return s.GetCapacity().GetXenMemoryBy
 func freePools(st *catalog.State, s *argonv1.Server) memoryPools {
 	domains := s.GetCapacity().GetXenMemoryBytes()
 	dom0 := saturatingSub(s.GetCapacity().GetMemoryBytes(), domains)
-	free := memoryPools{dom0: saturatingSub(dom0, memoryReserve(dom0), cephMemory(cephrecord.DeployedStore(st), s)), domains: domains}
+	free := memoryPools{dom0: saturatingSub(dom0, memoryReserve(dom0), driver.Deployed(st).MemoryOn(s)), domains: domains}
 	for m := range st.MachinesOn(s.GetMeta().GetId()) {
 		pool := free.of(isDomain(st, m, s))
 		*pool = saturatingSub(*pool, NeedOf(m).MemoryOn(s))

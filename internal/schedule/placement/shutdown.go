@@ -40,7 +40,7 @@ func ShutdownRisks(st *catalog.State, serverID string) []ShutdownRisk {
 		data = append(data, c.image(i)...)
 	}
 	slices.SortFunc(data, func(a, b ShutdownRisk) int { return cmp.Compare(a.Text, b.Text) })
-	return slices.Concat(c.quorum(), c.ceph(), data)
+	return slices.Concat(c.quorum(), c.deployedStore(), data)
 }
 
 type shutdownCheck struct {
@@ -175,4 +175,27 @@ func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {
 		}
 	}
 	return catalogVoters, appVoters
+}
+
+// deployedStore lists the risks to the deployed store. It errs on the side of caution in a large store.
+func (c shutdownCheck) deployedStore() (risks []ShutdownRisk) {
+	store := driver.Deployed(c.st)
+	r, name := store.Redundancy(), store.Name()
+	if c.losesQuorum(r.Voters) {
+		risks = append(risks, ShutdownRisk{Text: "the monitors of store " + name + " would lose quorum", Data: true})
+	}
+	var absent []string
+	for id, up := range r.DisksUp {
+		if !up || !c.staysUp(id) {
+			absent = append(absent, id)
+		}
+	}
+	switch {
+	case !slices.Contains(absent, c.serverID):
+	case len(absent) > r.Spare:
+		risks = append(risks, ShutdownRisk{Text: "store " + name + " would have too few replicas to serve I/O", Data: true})
+	case r.Reduced:
+		risks = append(risks, ShutdownRisk{Text: "store " + name + " is still restoring its redundancy", Data: true, Temporary: true})
+	}
+	return risks
 }

@@ -6,11 +6,11 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file traces packets to destinations outside the sender's networks.
@@ -110,7 +110,7 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 
 // avoidsStores stops a packet that a server would carry to the daemons of an external store.
 func (w *walk) avoidsStores() bool {
-	if !w.UDP && slices.Contains(cephrecord.Ports(), w.Port) && slices.Contains(cephrecord.ExternalAddresses(w.st), w.To.Address) {
+	if !w.UDP && slices.Contains(driver.DaemonPorts(), w.Port) && slices.Contains(driver.ExternalAddresses(w.st), w.To.Address) {
 		return w.stop("%s belongs to a Ceph store: only a workload in a bridged network can connect to TCP %d", w.To, w.Port)
 	}
 	return true

@@ -95,7 +95,7 @@ func TestBusyProjectEvictsItsOwnHistory(t *testing.T) {
 	for i := range int64(maxHistory) {
 		st.Tasks.Put(fmt.Sprint(i), &argonv1.Task{State: succeeded, InProject: true, Ended: &timestamppb.Timestamp{Seconds: i + 1}})
 	}
-	if p := planPass(nil, st, time.Time{}); p.active || len(p.expired) != 1 || p.expired[0] != st.Tasks.Get("0") {
+	if p := PlanPass(nil, st, time.Time{}); p.Active || len(p.Expired) != 1 || p.Expired[0] != st.Tasks.Get("0") {
 		t.Errorf("pass = %+v", p)
 	}
 }
@@ -148,7 +148,7 @@ func TestBlockedRolloutEnds(t *testing.T) {
 		task.State, task.Procedure = running, argonv1connect.ResourceServiceUpdateResourceProcedure+"#app"
 		st.Tasks.Put("t", task)
 		st.Apps.Put("g", parse(t, &catalogv1.App{}, "revision:2 updating:true "+c.app))
-		ended := planPass(nil, st, time.Unix(0, 0).Add(c.age)).ended
+		ended := PlanPass(nil, st, time.Unix(0, 0).Add(c.age)).Ended
 		if (len(ended) == 1 && ended[0].GetState() == failed) != c.ends {
 			t.Errorf("%+v: ended tasks: %v", c, ended)
 		}
