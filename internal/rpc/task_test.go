@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/controller/taskloop"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
@@ -37,7 +38,7 @@ func newTaskFixture(t *testing.T) taskFixture {
 	t.Cleanup(w.api.StartTasks(t.Context()))
 	var leader sync.WaitGroup
 	leader.Go(func() {
-		_ = tasks.Leader{Store: w.store, View: w.view, Now: time.Now, Log: w.env.Log}.Run(t.Context())
+		_ = taskloop.Leader{Store: w.store, View: w.view, Now: time.Now, Log: w.env.Log}.Run(t.Context())
 	})
 	t.Cleanup(leader.Wait)
 	handler := ForSocket(w.api.Handler())

@@ -98,7 +98,7 @@ func tokenListCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		return output.PrintList(sess.Out, *f, list, []output.Column[*argonv1.Token]{
-			{Name: "id", Value: func(t *argonv1.Token) output.Cell { return output.Plain(t.GetId()) }},
+			output.Text("id", func(t *argonv1.Token) string { return t.GetId() }),
 			{Name: "state", Value: func(t *argonv1.Token) output.Cell { return tokenState(sess, t, servers) }},
 			{
 				Name: "roles", Value: func(t *argonv1.Token) output.Cell {

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/secret"
@@ -38,19 +39,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List apps", Example: "  argon app ls\n  argon app ls --prefix web-", Args: command.NoArgs,
+		Short: "List apps", Example: "  argon app ls\n  argon app ls --prefix web-",
 	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListResourcesRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := client.Find[*argonv1.App](ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, appColumns)
-	})
-	return cmd
+	return crud.Commands[*argonv1.App]{Session: sess, Columns: appColumns}.List(cmd)
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
@@ -250,7 +241,7 @@ func Remove(ctx context.Context, sess *session.Session, c *client.Client, name s
 }
 
 var appColumns = []output.Column[*argonv1.App]{
-	{Name: "name", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	output.Text("name", func(v *argonv1.App) string { return v.GetMeta().GetName() }),
 	{Name: "instances", Value: func(v *argonv1.App) output.Cell {
 		c := output.Plain(fmt.Sprintf("%d of %d", v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances()))
 		switch {
@@ -297,9 +288,9 @@ var Details = []output.Column[*argonv1.App]{
 	{Name: "next run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetNextRun())) }},
 	{Name: "last run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunStarted())) }},
 	{Name: "ended", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunEnded())) }},
-	{Name: "memory", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(output.Bytes(v.GetSpec().GetTemplate().GetMemoryBytes()))
-	}},
+	output.Text("memory", func(v *argonv1.App) string {
+		return output.Bytes(v.GetSpec().GetTemplate().GetMemoryBytes())
+	}),
 	{Name: "writable layer", Value: func(v *argonv1.App) output.Cell {
 		return output.Plain(output.Bytes(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
 			container.DefaultLayerBytes)))
@@ -329,9 +320,9 @@ var Details = []output.Column[*argonv1.App]{
 		}
 		return output.Plain("auto")
 	}},
-	{Name: "update deadline", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(output.Duration(appplan.UpdateDeadline(v.GetSpec())))
-	}},
+	output.Text("update deadline", func(v *argonv1.App) string {
+		return output.Duration(appplan.UpdateDeadline(v.GetSpec()))
+	}),
 	{Name: "shares", Value: func(v *argonv1.App) output.Cell {
 		return output.Plain(workload.FormatShares(v.GetSpec().GetTemplate().GetShares()))
 	}},
@@ -375,7 +366,7 @@ var Details = []output.Column[*argonv1.App]{
 	{Name: "created", Value: func(v *argonv1.App) output.Cell {
 		return output.Plain(output.Time(v.GetMeta().GetCreated()))
 	}},
-	{Name: "id", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
+	output.Text("id", func(v *argonv1.App) string { return v.GetMeta().GetId() }),
 }
 
 // InstanceSummary returns the table cell that shows an instance's state.

@@ -81,7 +81,7 @@ variables and command lines are.`,
 
 var columns = []output.Column[*argonv1.Document]{
 	{Name: "kind", Value: func(r *argonv1.Document) output.Cell { return output.Plain(r.GetKind()) }},
-	{Name: "name", Value: func(r *argonv1.Document) output.Cell { return output.Plain(r.GetName()) }},
+	output.Text("name", func(r *argonv1.Document) string { return r.GetName() }),
 	{Name: "labels", Value: func(r *argonv1.Document) output.Cell { return output.Plain(output.Labels(r.GetLabels())) }},
 }
 

@@ -173,7 +173,7 @@ func busNames(ctx context.Context, c *client.Client) ([]string, error) {
 }
 
 var busColumns = []output.Column[*argonv1.App]{
-	{Name: "name", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	output.Text("name", func(v *argonv1.App) string { return v.GetMeta().GetName() }),
 	{Name: "state", Value: func(v *argonv1.App) output.Cell {
 		for _, m := range v.GetStatus().GetInstances() {
 			return app.InstanceSummary(m)

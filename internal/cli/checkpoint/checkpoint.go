@@ -62,11 +62,11 @@ func listCommand(sess *session.Session) *cobra.Command {
 func checkpointColumns(sess *session.Session) []output.Column[*argonv1.CheckpointView] {
 	type view = *argonv1.CheckpointView
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetName()) }},
+		output.Text("name", func(v view) string { return v.GetCheckpoint().GetMeta().GetName() }),
 		{Name: "machine", Value: func(v view) output.Cell { return output.Plain(v.GetMachineName()) }},
 		{Name: "state", Value: checkpointState},
 		{Name: "purpose", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetCheckpoint().GetPurpose())) }},
-		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetCheckpoint().GetStoredBytes())) }},
+		output.Text("size", func(v view) string { return output.Bytes(v.GetCheckpoint().GetStoredBytes()) }),
 		{Name: "pause", Value: func(v view) output.Cell { return output.Plain(formatPause(v.GetCheckpoint())) }},
 		{Name: "age", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetCheckpoint().GetMeta().GetCreated()))
@@ -127,9 +127,9 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 		return output.Plain(output.Time(v.GetCheckpoint().GetTaken()))
 	}},
 	{Name: "on server", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetServerName()) }},
-	{Name: "memory", Value: func(v *argonv1.CheckpointView) output.Cell {
-		return output.Plain(output.Bytes(v.GetCheckpoint().GetMemoryBytes()))
-	}},
+	output.Text("memory", func(v *argonv1.CheckpointView) string {
+		return output.Bytes(v.GetCheckpoint().GetMemoryBytes())
+	}),
 	{Name: "cpus", Value: func(v *argonv1.CheckpointView) output.Cell {
 		return output.Number(v.GetCheckpoint().GetCpus())
 	}},
@@ -141,7 +141,7 @@ var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
 		return output.Plain(fmt.Sprintf("%s %s, QEMU %s", p.GetMachineType(), record.FormatEnum(p.GetAcceleration()),
 			p.GetHypervisorVersion()))
 	}},
-	{Name: "id", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetCheckpoint().GetMeta().GetId()) }},
+	output.Text("id", func(v *argonv1.CheckpointView) string { return v.GetCheckpoint().GetMeta().GetId() }),
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {

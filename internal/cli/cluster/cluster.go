@@ -326,7 +326,7 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 }
 
 var clusterFields = []output.Column[*argonv1.Cluster]{
-	{Name: "cluster", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetName()) }},
+	output.Text("cluster", func(c *argonv1.Cluster) string { return c.GetName() }),
 	{Name: "high availability", Value: func(c *argonv1.Cluster) output.Cell {
 		if since := c.GetHaPaused(); since != nil {
 			return output.Cell{Text: "paused since " + output.Time(since), Color: output.Yellow}
@@ -352,12 +352,12 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	{Name: "cpu overcommit", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
 	}},
-	{Name: "memory overcommit", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(fmt.Sprintf("%d%%", record.MemoryOvercommit(c.GetSettings())))
-	}},
-	{Name: "max unpacked image", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings())))
-	}},
+	output.Text("memory overcommit", func(c *argonv1.Cluster) string {
+		return fmt.Sprintf("%d%%", record.MemoryOvercommit(c.GetSettings()))
+	}),
+	output.Text("max unpacked image", func(c *argonv1.Cluster) string {
+		return output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings()))
+	}),
 	{Name: "cpu", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Plain(cmp.Or(c.GetSettings().GetCpuModel(), record.FormatEnum(c.GetSettings().GetCpuLevel()), "auto"))
 	}},
@@ -367,7 +367,7 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	}},
 	{Name: "incarnation", Value: func(c *argonv1.Cluster) output.Cell { return output.Number(c.GetIncarnation()) }},
 	{Name: "created", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(output.Time(c.GetCreated())) }},
-	{Name: "id", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(c.GetId()) }},
+	output.Text("id", func(c *argonv1.Cluster) string { return c.GetId() }),
 }
 
 // duration formats a duration setting, using the default if it is 0.

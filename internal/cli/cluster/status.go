@@ -84,12 +84,12 @@ func StatusColumns(all []output.Column[*argonv1.ServerView]) []output.Column[*ar
 
 var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "state", Value: statusState},
-	{Name: "cluster", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetCluster().GetName()) }},
-	{Name: "server", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetServer().GetMeta().GetName()) }},
+	output.Text("cluster", func(s *argonv1.StatusResponse) string { return s.GetCluster().GetName() }),
+	output.Text("server", func(s *argonv1.StatusResponse) string { return s.GetServer().GetMeta().GetName() }),
 	{Name: "leader", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(leaderName(s)) }},
-	{Name: "machines", Value: func(s *argonv1.StatusResponse) output.Cell {
-		return output.Plain(fmt.Sprintf("%d of %d running", s.GetMachinesRunning(), s.GetMachinesTotal()))
-	}},
+	output.Text("machines", func(s *argonv1.StatusResponse) string {
+		return fmt.Sprintf("%d of %d running", s.GetMachinesRunning(), s.GetMachinesTotal())
+	}),
 	{Name: "apps", Value: func(s *argonv1.StatusResponse) output.Cell {
 		if s.GetInstancesTotal() == 0 {
 			return output.Plain("")

@@ -35,6 +35,8 @@ type Commands[R schema.Object] struct {
 	// AfterShow and AfterList print more text below a table. They do not run for JSON or YAML.
 	AfterShow func(R) error
 	AfterList func(context.Context, *client.Client) error
+	// Filters maps the flags of "ls" to the fields that must have their values.
+	Filters map[string]string
 	// Arrange filters and sorts the result of "ls".
 	Arrange func(context.Context, *client.Client, []R) ([]R, error)
 	// BeforeCreate completes the spec, or asks for confirmation.
@@ -81,14 +83,14 @@ func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Comma
 
 // List completes "ls".
 func (k Commands[R]) List(cmd *cobra.Command) *cobra.Command {
-	var prefix string
-	var selector map[string]string
+	req := &argonv1.ListResourcesRequest{}
 	cmd.Use, cmd.Args = "ls", command.NoArgs
 	format := cliflag.AddFormat(cmd)
-	cliflag.AddPrefixFilter(cmd, &prefix)
-	cliflag.AddLabelFilter(cmd, &selector)
+	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
+	cliflag.AddLabelFilter(cmd, &req.Selector)
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		all, err := client.List[R](ctx, c, prefix, selector)
+		req.Filter = cliflag.Filter(cmd, k.Filters)
+		all, err := client.Find[R](ctx, c, req)
 		if err == nil && k.Arrange != nil {
 			all, err = k.Arrange(ctx, c, all)
 		}

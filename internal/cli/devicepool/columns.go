@@ -18,7 +18,7 @@ type (
 func joined(items []string) output.Cell { return output.Plain(strings.Join(items, ",")) }
 
 var columns = []output.Column[pool]{
-	{Name: "name", Value: func(v pool) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+	output.Text("name", func(v pool) string { return v.GetMeta().GetName() }),
 	{Name: "pci", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetPciIds()) }},
 	{Name: "usb", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetUsbIds()) }},
 	{Name: "devices", Value: func(v pool) output.Cell { return output.Number(v.GetStatus().GetTotal()) }},
@@ -31,7 +31,7 @@ var deviceColumns = []output.Column[device]{
 	{Name: "server", Value: func(v device) output.Cell { return output.Plain(v.GetServer()) }},
 	{Name: "bus", Value: func(v device) output.Cell { return output.Plain(record.FormatEnum(v.GetDevice().GetBus())) }},
 	{Name: "address", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetAddress()) }},
-	{Name: "id", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetId()) }},
+	output.Text("id", func(v device) string { return v.GetDevice().GetId() }),
 	{Name: "description", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDescription()) }},
 	{Name: "driver", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDriver()) }},
 	{Name: "group", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetIommuGroup()) }},

@@ -261,9 +261,9 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 	output.Text("waiting for", (*argonv1.DiskView).GetWaitingFor),
 	{Name: "path", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetPath()) }},
 	{Name: "hardware", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetHardware()) }},
-	{Name: "utilization", Value: func(v *argonv1.DiskView) output.Cell {
-		return output.Plain(fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent()))
-	}},
+	output.Text("utilization", func(v *argonv1.DiskView) string {
+		return fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent())
+	}),
 	{Name: "lost on failure", Value: func(v *argonv1.DiskView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetVolumesLostOnFailure(), ", "), Color: output.Red}
 	}},

@@ -132,7 +132,7 @@ func removeCommand(ips commands) *cobra.Command {
 
 func columns(sess *session.Session) []output.Column[*argonv1.FloatingIP] {
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
 		{Name: "address", Value: func(v view) output.Cell {
 			return output.Plain(strings.Join(v.GetSpec().GetIps(), ", "))
 		}},

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -160,24 +161,14 @@ func Import(
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "ls",
 		Short:   "List images",
 		Example: "  argon image ls\n  argon image ls --prefix debian-",
-		Args:    command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListResourcesRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddServerFilter(sess, cmd, new(string), "list only images that `SERVER` has or is fetching")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.servers"})
-		list, err := client.Find[*argonv1.Image](ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, imageColumns(sess))
-	})
-	return cmd
+	return crud.Commands[*argonv1.Image]{
+		Session: sess, Columns: imageColumns(sess),
+		Filters: map[string]string{"on": "status.servers"},
+	}.List(cmd)
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
@@ -225,7 +216,7 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetStatus().GetHints())) }},
 		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSha256()) }},
 		{Name: "created", Value: func(i image) output.Cell { return output.Plain(output.Time(i.GetMeta().GetCreated())) }},
-		{Name: "id", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetId()) }},
+		output.Text("id", func(i image) string { return i.GetMeta().GetId() }),
 	}
 }
 
@@ -250,8 +241,8 @@ func formatHints(h *argonv1.MachineHints) string {
 func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 	type image = *argonv1.Image
 	return []output.Column[image]{
-		{Name: "name", Value: func(i image) output.Cell { return output.Plain(i.GetMeta().GetName()) }},
-		{Name: "size", Value: func(i image) output.Cell { return output.Plain(output.Bytes(i.GetStatus().GetSizeBytes())) }},
+		output.Text("name", func(i image) string { return i.GetMeta().GetName() }),
+		output.Text("size", func(i image) string { return output.Bytes(i.GetStatus().GetSizeBytes()) }),
 		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSourceFormat()) }},
 		{Name: "replicas", Value: func(i image) output.Cell {
 			ready := 0

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/network"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -43,28 +44,17 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "ls",
 		Short: "List machines",
 		Example: `  argon machine ls
   argon machine ls --on s2 --state running --label team=shop
   argon machine ls -o json | jq -r '.[] | [.meta.name, .status.serverName] | @tsv'`,
-		Args: command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListResourcesRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddServerFilter(sess, cmd, new(string), "list only machines that are assigned to `SERVER`")
 	cliflag.AddEnum(cmd, new([]argonv1.MachineState), "state", "in this `STATE`")
-	cliflag.AddLabelFilter(cmd, &req.Selector)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.server_name", "state": "status.state"})
-		list, err := client.Find[*argonv1.Machine](ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, Columns(sess))
-	})
-	return cmd
+	return crud.Commands[*argonv1.Machine]{
+		Session: sess, Columns: Columns(sess),
+		Filters: map[string]string{"on": "status.server_name", "state": "status.state"},
+	}.List(cmd)
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
@@ -89,7 +79,7 @@ func showCommand(sess *session.Session) *cobra.Command {
 func Columns(sess *session.Session) []output.Column[*argonv1.Machine] {
 	type view = *argonv1.Machine
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
 		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v) }},
 		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServerName()) }},
 		{Name: "cpus", Value: func(v view) output.Cell {
@@ -222,13 +212,13 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "changed", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
 	}},
-	{Name: "revision", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(strconv.FormatInt(v.GetMeta().GetRevision(), 10))
-	}},
+	output.Text("revision", func(v *argonv1.Machine) string {
+		return strconv.FormatInt(v.GetMeta().GetRevision(), 10)
+	}),
 	{Name: "created", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(output.Time(v.GetMeta().GetCreated()))
 	}},
-	{Name: "id", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
+	output.Text("id", func(v *argonv1.Machine) string { return v.GetMeta().GetId() }),
 }
 
 func formatNetworks(v *argonv1.Machine) string {

@@ -91,9 +91,9 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 			{Name: "network", Value: func(n *argonv1.NetworkInterface) output.Cell {
 				return output.Plain(cmp.Or(n.GetNetworkId(), "user"))
 			}},
-			{Name: "addresses", Value: func(n *argonv1.NetworkInterface) output.Cell {
-				return output.Plain(output.OrDash(strings.Join(n.GetAddresses(), ", ")))
-			}},
+			output.Text("addresses", func(n *argonv1.NetworkInterface) string {
+				return strings.Join(n.GetAddresses(), ", ")
+			}),
 			{Name: "mac", Value: func(n *argonv1.NetworkInterface) output.Cell { return output.Plain(n.GetMac()) }},
 			output.Text("options", networkcmd.FormatNICOptions),
 		})

@@ -131,7 +131,7 @@ firewall rule uses it.`,
 
 func networkColumns(sess *session.Session) []output.Column[*argonv1.Network] {
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
+		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
 		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(subnetText(v.GetSpec())) }},
 		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(egressText(v.GetSpec())) }},
 		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetStatus().GetInterfaces())) }},

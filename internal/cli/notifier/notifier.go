@@ -90,7 +90,7 @@ func removeCommand(notifiers commands) *cobra.Command {
 
 func columns(sess *session.Session) []output.Column[view] {
 	return []output.Column[view]{
-		{Name: "name", Value: func(n view) output.Cell { return output.Plain(n.GetMeta().GetName()) }},
+		output.Text("name", func(n view) string { return n.GetMeta().GetName() }),
 		{Name: "destination", Value: func(n view) output.Cell {
 			return output.Plain(cmp.Or(n.GetStatus().GetWebhook(), strings.Join(n.GetSpec().GetTo(), ", ")))
 		}},

@@ -121,7 +121,7 @@ addresses of all others.`,
 			return err
 		}
 		return output.PrintList(sess.Out, *f, res.GetDiscovered(), []output.Column[*argonv1.ServerEndpoint]{
-			{Name: "name", Value: func(w *argonv1.ServerEndpoint) output.Cell { return output.Plain(w.GetName()) }},
+			output.Text("name", func(w *argonv1.ServerEndpoint) string { return w.GetName() }),
 			{Name: "address", Value: func(w *argonv1.ServerEndpoint) output.Cell { return output.Plain(w.GetAddress()) }},
 		})
 	})

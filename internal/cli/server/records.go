@@ -129,7 +129,7 @@ func confirmRemoval(ctx context.Context, sess *session.Session, c *client.Client
 func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 	type view = *argonv1.ServerView
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetMeta().GetName()) }},
+		output.Text("name", func(v view) string { return v.GetServer().GetMeta().GetName() }),
 		{Name: "state", Value: func(v view) output.Cell {
 			switch {
 			case !v.GetAlive():
@@ -149,9 +149,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 		{Name: "machines", Value: func(v view) output.Cell { return output.Number(v.GetMachines()) }},
 		{Name: "instances", Value: func(v view) output.Cell { return output.Number(v.GetInstances()) }},
 		{Name: "replicas", Value: func(v view) output.Cell { return output.Number(v.GetReplicas()) }},
-		{Name: "cpus", Value: func(v view) output.Cell {
-			return output.Plain(fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus()))
-		}},
+		output.Text("cpus", func(v view) string {
+			return fmt.Sprintf("%d/%d", v.GetAllocated().GetCpus(), v.GetServer().GetCapacity().GetCpus())
+		}),
 		{Name: "memory", Value: func(v view) output.Cell {
 			return output.Usage(v.GetAllocated().GetMemoryBytes(), v.GetServer().GetCapacity().GetMemoryBytes())
 		}},
@@ -176,9 +176,9 @@ var Details = []output.Column[*argonv1.ServerView]{
 		}
 		return output.Plain(output.Bytes(v.GetUsage().GetImagesBytes()))
 	}},
-	{Name: "provisioned", Value: func(v *argonv1.ServerView) output.Cell {
-		return output.Plain(output.Bytes(v.GetAllocated().GetDiskBytes()) + " if all volumes and images were full")
-	}},
+	output.Text("provisioned", func(v *argonv1.ServerView) string {
+		return output.Bytes(v.GetAllocated().GetDiskBytes()) + " if all volumes and images were full"
+	}),
 	{Name: "acceleration", Value: func(v *argonv1.ServerView) output.Cell {
 		if why := v.GetServer().GetAccelerationDetail(); why != "" {
 			return output.Cell{Text: record.FormatEnum(v.GetServer().GetAcceleration()) + ": " + why, Color: output.Yellow}
@@ -222,7 +222,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 		return output.Plain(fmt.Sprintf("api %d, data %d, etcd peers %d, etcd clients %d",
 			s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()))
 	}},
-	{Name: "id", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetMeta().GetId()) }},
+	output.Text("id", func(v *argonv1.ServerView) string { return v.GetServer().GetMeta().GetId() }),
 }
 
 // badDisk returns the path and problem of a server's failed disk, or "" if it has none.

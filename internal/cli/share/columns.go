@@ -72,8 +72,6 @@ var details = []column{
 		return strings.Join(all, ", ")
 	}),
 	snapshotsColumn,
-	text("labels", func(v *argonv1.Share) string { return output.Labels(v.GetMeta().GetLabels()) }),
-	{Name: "deletion protection", Value: func(v *argonv1.Share) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 	text("fstab", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetAddresses()) }),
 	text("fstab outside", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetFloatingIps()) }),
 }

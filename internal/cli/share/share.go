@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/share"
@@ -126,32 +127,14 @@ func printShare(ctx context.Context, sess *session.Session, c *client.Client, na
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List shares", Example: "  argon share ls", Args: command.NoArgs}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		all, err := list(ctx, c)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, all, columns)
-	})
-	return cmd
+	cmd := &cobra.Command{Short: "List shares", Example: "  argon share ls"}
+	return crud.Commands[*argonv1.Share]{Session: sess, Columns: columns}.List(cmd)
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a share, its clients and its fstab entry", Example: "  argon share show home",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Share]),
-	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		v, err := get(ctx, c, args[0])
-		if err != nil {
-			return err
-		}
-		return output.ShowOne(sess.Out, *f, v, columns, details)
-	})
-	return cmd
+	cmd := &cobra.Command{Short: "Show a share, its clients and its fstab entry", Example: "  argon share show home"}
+	fields := func(*argonv1.Share) []output.Column[*argonv1.Share] { return slices.Clone(details) }
+	return crud.Commands[*argonv1.Share]{Session: sess, Columns: columns, Details: fields}.Show(cmd)
 }
 
 func snapshotCommand(sess *session.Session) *cobra.Command {
@@ -226,8 +209,4 @@ func serveCommand(sess *session.Session) *cobra.Command {
 func get(ctx context.Context, c *client.Client, name string) (*argonv1.Share, error) {
 	res, err := client.Get[*argonv1.Share](ctx, c, name)
 	return res, err
-}
-
-func list(ctx context.Context, c *client.Client) ([]*argonv1.Share, error) {
-	return client.List[*argonv1.Share](ctx, c, "", nil)
 }

@@ -193,9 +193,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.SnapshotView] {
 	type view = *argonv1.SnapshotView
 	return []output.Column[view]{
 		{Name: "volume", Value: func(v view) output.Cell { return output.Plain(v.GetVolume()) }},
-		{Name: "snapshot", Value: func(v view) output.Cell { return output.Plain(v.GetSnapshot().GetName()) }},
+		output.Text("snapshot", func(v view) string { return v.GetSnapshot().GetName() }),
 		{Name: "state", Value: func(v view) output.Cell { return snapshotState(v.GetSnapshot()) }},
-		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetSnapshot().GetSizeBytes())) }},
+		output.Text("size", func(v view) string { return output.Bytes(v.GetSnapshot().GetSizeBytes()) }),
 		{Name: "servers", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetServers(), ",")) }},
 		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ",")) }},
 		{Name: "age", Value: func(v view) output.Cell { return output.Plain(output.Age(sess.Now(), v.GetSnapshot().GetCreated())) }},

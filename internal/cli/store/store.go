@@ -5,6 +5,7 @@ package store
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -16,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -155,32 +157,14 @@ func await(
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List Ceph stores", Example: "  argon store ls", Args: command.NoArgs}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		all, err := list(ctx, c)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, all, columns)
-	})
-	return cmd
+	cmd := &cobra.Command{Short: "List Ceph stores", Example: "  argon store ls"}
+	return crud.Commands[*argonv1.Store]{Session: sess, Columns: columns}.List(cmd)
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "show NAME", Short: "Show a store's health, monitors and disks", Example: "  argon store show big",
-		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Store]),
-	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		v, err := get(ctx, c, args[0])
-		if err != nil {
-			return err
-		}
-		return output.ShowOne(sess.Out, *f, v, columns, details)
-	})
-	return cmd
+	cmd := &cobra.Command{Short: "Show a store's health, monitors and disks", Example: "  argon store show big"}
+	fields := func(*argonv1.Store) []output.Column[*argonv1.Store] { return slices.Clone(details) }
+	return crud.Commands[*argonv1.Store]{Session: sess, Columns: columns, Details: fields}.Show(cmd)
 }
 
 func setCommand(sess *session.Session) *cobra.Command {
@@ -248,8 +232,4 @@ unchanged.`,
 func get(ctx context.Context, c *client.Client, name string) (*argonv1.Store, error) {
 	res, err := client.Get[*argonv1.Store](ctx, c, name)
 	return res, err
-}
-
-func list(ctx context.Context, c *client.Client) ([]*argonv1.Store, error) {
-	return client.List[*argonv1.Store](ctx, c, "", nil)
 }

@@ -155,7 +155,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 		}},
 		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetAdvice()) }},
-		{Name: "id", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetId()) }},
+		output.Text("id", func(v view) string { return v.GetMeta().GetId() }),
 	}
 }
 

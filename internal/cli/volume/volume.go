@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	snapshotcmd "github.com/argon-cluster/argon/internal/cli/snapshot"
@@ -94,40 +96,30 @@ has no snapshots, and ties the machine that uses it to the server.`,
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "ls",
 		Short: "List volumes",
 		Example: `  argon volume ls
   argon volume ls --health degraded,unavailable
   argon volume ls -o json | jq '.[] | select(.status.advice) | .meta.name'`,
-		Args: command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
-	req := &argonv1.ListResourcesRequest{}
-	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddServerFilter(sess, cmd, new(string), "list only volumes that are attached to or have a replica on this `SERVER`")
 	cliflag.AddEnum(cmd, new([]argonv1.VolumeHealth), "health", "with this `HEALTH` status")
 	cmd.Flags().String("machine", "", "list only the disks of this machine")
 	completion.Flag(sess, cmd, "machine", completion.Names[*argonv1.Machine])
 	all := cmd.Flags().Bool("all", false, "include the volumes that store checkpoint memory")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		req.Filter = cliflag.Filter(cmd, map[string]string{"on": "status.servers", "health": "status.health", "machine": "status.machine"})
-		if !*all {
-			req.Filter["status.checkpoint_id"] = ""
-		}
-		list, err := client.Find[*argonv1.Volume](ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, Columns(sess))
-	})
-	return cmd
+	return crud.Commands[*argonv1.Volume]{
+		Session: sess, Columns: Columns(sess),
+		Filters: map[string]string{"on": "status.servers", "health": "status.health", "machine": "status.machine"},
+		Arrange: func(_ context.Context, _ *client.Client, list []*argonv1.Volume) ([]*argonv1.Volume, error) {
+			return slices.DeleteFunc(list, func(v *argonv1.Volume) bool { return !*all && v.GetStatus().GetCheckpointId() != "" }), nil
+		},
+	}.List(cmd)
 }
 
 func Columns(sess *session.Session) []output.Column[*argonv1.Volume] {
 	type view = *argonv1.Volume
 	return []output.Column[view]{
-		{Name: "name", Value: func(v view) output.Cell { return output.Plain(v.GetMeta().GetName()) }},
-		{Name: "size", Value: func(v view) output.Cell { return output.Plain(output.Bytes(v.GetStatus().GetSizeBytes())) }},
+		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
+		output.Text("size", func(v view) string { return output.Bytes(v.GetStatus().GetSizeBytes()) }),
 		{Name: "health", Value: volumeHealth},
 		{Name: "in-sync", Value: func(v view) output.Cell {
 			if isExternal(v) {

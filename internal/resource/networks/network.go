@@ -15,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/describe"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -315,11 +314,4 @@ func deleteNetwork(ctx context.Context, w standard.Write, n *catalogv1.Network) 
 		users = append(users, m)
 	}
 	return w.CheckUnused(ctx, catalog.KindNetwork, n.GetMeta(), users)
-}
-
-func subject(kind string, names []string) string {
-	if len(names) == 1 {
-		return describe.Names(kind, names) + " is"
-	}
-	return describe.Names(kind, names) + " are"
 }

@@ -31,12 +31,12 @@ import (
 	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/controller/backupjob"
 	"github.com/argon-cluster/argon/internal/controller/keyrotation"
+	"github.com/argon-cluster/argon/internal/controller/taskloop"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/backups"
-	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/rpc"
 	"github.com/argon-cluster/argon/internal/rpc/backend"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -256,7 +256,7 @@ func (d *daemon) serve() *rpc.API {
 func (d *daemon) lead(observer *controller.Observer) {
 	env := d.parts
 	rotator := keyrotation.Rotator{Store: env.Store, View: env.View, Keys: env.Secrets, Log: env.Log}
-	tasks := tasks.Leader{Store: env.Store, View: env.View, Now: time.Now, Log: env.Log}
+	tasks := taskloop.Leader{Store: env.Store, View: env.View, Now: time.Now, Log: env.Log}
 	d.run(rotator.Run, tasks.Run, backupjob.Leader{Env: env}.Run, func(ctx context.Context) error {
 		return controller.Run(ctx, controller.Options{ServerID: d.id, Store: env.Store, Observer: observer, Log: env.Log})
 	})
