@@ -4,8 +4,10 @@ package describe
 import "strings"
 
 // Names formats the kind and up to three names for use in a message.
-func Names(kind string, names []string) string {
-	const few = 3
+func Names(kind string, names []string) string { return NamesUpTo(3, kind, names) }
+
+// NamesUpTo is like Names with another limit.
+func NamesUpTo(few int, kind string, names []string) string {
 	if len(names) > 1 {
 		kind += "s"
 	}

@@ -97,6 +97,8 @@ func (w Write) CheckUnused(ctx context.Context, kind string, target *argonv1.Met
 	return resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonInUse, Kind: kind, Name: target.GetName()}, err)
 }
 
+const maxListedUsers = 20
+
 // describeUsers lists records by kind. It names none if the caller may not read them all (A2).
 func (w Write) describeUsers(caller authz.Rights, users []schema.Object) string {
 	names := map[string][]string{}
@@ -110,7 +112,7 @@ func (w Write) describeUsers(caller authz.Rights, users []schema.Object) string 
 	var lists []string
 	for _, kind := range slices.Sorted(maps.Keys(names)) {
 		slices.Sort(names[kind])
-		lists = append(lists, describe.Names(schema.Noun(kind), slices.Compact(names[kind])))
+		lists = append(lists, describe.NamesUpTo(maxListedUsers, schema.Noun(kind), slices.Compact(names[kind])))
 	}
 	return strings.Join(lists, " and ")
 }
