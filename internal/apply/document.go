@@ -149,6 +149,7 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if kindNamed(kind) == nil {
 		return nil, fmt.Errorf("invalid kind %v (want one of %s)", fields["kind"], strings.Join(Kinds, ", "))
 	}
+	kind = kindNamed(kind).name()
 	d := &Document{Object: resource.Object{Kind: kind}, Request: schema.New(kindNamed(kind).resource)}
 	delete(fields, "kind")
 	if d.Name, _ = fields["name"].(string); d.Name == "" {

@@ -26,6 +26,8 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 		return nil, resource.Invalidf("a resource name was given without its kind: specify the kind too")
 	case req.GetKind() != "" && kindNamed(req.GetKind()) == nil:
 		return nil, resource.Invalidf("unknown kind %.40q (want one of %s)", req.GetKind(), strings.Join(Kinds, ", "))
+	case req.GetKind() != "":
+		req.Kind = kindNamed(req.GetKind()).name()
 	}
 	now, err := ReadState(ctx, c)
 	if err != nil {

@@ -64,7 +64,7 @@ var Kinds = func() (names []string) {
 // kindNamed returns the descriptor of a kind, or nil if there is no such kind.
 func kindNamed(name string) *kind {
 	for i := range kinds {
-		if kinds[i].name() == name {
+		if kinds[i].name() == name || kinds[i].resource == name {
 			return &kinds[i]
 		}
 	}

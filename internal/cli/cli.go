@@ -186,7 +186,7 @@ func trackStarted(sess *session.Session, cmd *cobra.Command) {
 func addAllProjects(sess *session.Session, root *cobra.Command) {
 	for _, name := range []string{
 		"machine ls", "app ls", "volume ls", "share ls", "image ls", "secret ls", "floating-ip ls", "task ls",
-		"firewall ls", "role ls", "events", "audit", "top",
+		"firewall ls", "network ls", "role ls", "events", "audit", "top",
 	} {
 		cmd, _, _ := root.Find(strings.Fields(name))
 		sess.AddAllProjectsFlag(cmd)

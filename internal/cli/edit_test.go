@@ -58,11 +58,14 @@ func TestEditDetectsConcurrentChange(t *testing.T) {
 
 func TestExplain(t *testing.T) {
 	for subject, want := range map[string]string{
-		"firewall":                     "spec.action (allow|deny, required)",
-		"network.spec.bridged.vlan":    "at most 4094, immutable)\n    The VLAN ID",
-		"network.spec.bridged.bgpPeer": "password (string, at most 80 bytes, secret)",
-		"network.spec.bridge":          "no field",
-		"none":                         "unsupported kind",
+		"firewall":                      "spec.action (allow|deny, required)",
+		"network.spec.bridged.vlan":     "at most 4094, immutable)\n    The VLAN ID",
+		"network.spec.bridged.bgpPeer":  "password (string, at most 80 bytes, secret)",
+		"network.spec.bridge":           "no field",
+		"none":                          "unsupported kind",
+		"machine.spec.memoryBytes":      "at most 4.0 TiB, default 512 MiB",
+		"app.spec.template.stopTimeout": "1s to 1h0m0s, default 10s",
+		"app.spec.template.firmware":    "no field",
 	} {
 		if r := runArgon(t.TempDir(), "", "explain", subject); !strings.Contains(r.out+r.err, want) {
 			t.Errorf("%s: got %+v, want %q", subject, r, want)

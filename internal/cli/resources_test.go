@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -359,4 +360,52 @@ func TestUpdateFromEarlierRead(t *testing.T) {
 	fresh := get()
 	fresh.GetMachine().Spec.Replicas = 1
 	a.must(update(fresh))
+}
+
+func TestRequestIDCoversEnvironment(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	create := func(variable string) error {
+		template := &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Environment: []string{variable}}}
+		app := schema.Wrap(&argonv1.App{Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.AppSpec{Template: template}})
+		_, err := a.client.Resources.CreateResource(t.Context(), &argonv1.CreateResourceRequest{Resource: app, RequestId: "1"})
+		return err
+	}
+	a.must(create("A=1"))
+	a.must(create("A=1"))
+	if err := create("A=2"); client.DetailOf(err).GetReason() != resource.ReasonInvalid {
+		t.Errorf("another request with the same ID: got %v, want a refusal", err)
+	}
+}
+
+func TestPruneKeepsProtectedImage(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	_, err := a.parts.Store.Images.Update(t.Context(), catalog.Named(&a.state().Images, "cd").GetMeta().GetId(),
+		func(i *catalogv1.Image) error {
+			i.Automatic = true
+			return nil
+		})
+	a.must(err)
+	for _, protect := range []bool{true, false} {
+		a.expect("", fmt.Sprint("image set cd --deletion-protection=", protect), 0, "")
+		a.expect("", "image prune", 0, "")
+		if kept := catalog.Named(&a.state().Images, "cd") != nil; kept != protect {
+			t.Errorf("protected: %t, kept: %t", protect, kept)
+		}
+	}
+}
+
+func TestZeroIsNotIgnored(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect("", "volume resize data 0", 1, "cannot shrink")
+	a.expect("", "machine create m --image debian --stopped --networks 0", 2, "at least one NIC")
+	a.expect("", "machine create m --image debian --stopped --cpus 2", 0, "")
+	_, err := client.Set[*argonv1.Machine](t.Context(), a.client, &client.Change{
+		Name: "m", Spec: &argonv1.MachineSpec{}, Fields: []string{"cpus"},
+	})
+	if client.DetailOf(err).GetReason() != resource.ReasonInvalid {
+		t.Errorf("0 vCPUs: got %v, want a refusal", err)
+	}
 }

@@ -37,8 +37,10 @@ func (c *Cluster) MigrateTo(s *devcluster.Server, machine, to string) Migration 
 	}
 	m := v
 	r := m.GetStatus().GetLastMigration()
-	if v.GetStatus().GetServerName() != to || r.GetFailure() != "" || m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
-		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v", machine, m.GetStatus().GetState(), v.GetStatus().GetServerName(), to, r)
+	if v.GetStatus().GetServerName() != to || r.GetFailure() != "" ||
+		m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
+		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v",
+			machine, m.GetStatus().GetState(), v.GetStatus().GetServerName(), to, r)
 	}
 	resumed := r.GetResumed().AsTime()
 	return Migration{

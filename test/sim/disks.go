@@ -25,7 +25,9 @@ func (s *server) attach(ctx context.Context, volumeID, machineID string) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *catalogv1.Volume) error { return whatif.Resync(v, s.w.reaches, false, s.w.Now()) })
+	_, err = s.store.Volumes.Update(ctx, volumeID, func(v *catalogv1.Volume) error {
+		return whatif.Resync(v, s.w.reaches, false, s.w.Now())
+	})
 	if err != nil {
 		return err
 	}

@@ -44,7 +44,9 @@ func (s checkpointStep) String() string {
 
 // nextForCheckpoint returns the next step for a checkpoint. The begun parameter is true if the
 // current daemon process is taking the checkpoint.
-func nextForCheckpoint(c *catalogv1.Checkpoint, m *catalogv1.Machine, serverID string, seen machineSeen, begun, allowed bool) checkpointStep {
+func nextForCheckpoint(
+	c *catalogv1.Checkpoint, m *catalogv1.Machine, serverID string, seen machineSeen, begun, allowed bool,
+) checkpointStep {
 	switch {
 	case begun && record.BeingTaken(c):
 		return take

@@ -320,7 +320,9 @@ func (cp *checkpoints) await(ctx context.Context, cond func(*catalog.State) (boo
 // snapshotDisks requests a snapshot of every disk. It pauses the guest so that all snapshots are
 // from the same point in time. It returns the epochs of the volume attachments in which the
 // snapshots are taken.
-func (cp *checkpoints) snapshotDisks(ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest) (map[string]uint64, error) {
+func (cp *checkpoints) snapshotDisks(
+	ctx context.Context, c *catalogv1.Checkpoint, m *catalogv1.Machine, g *guest,
+) (map[string]uint64, error) {
 	epochs, err := cp.requestSnapshots(ctx, c, m)
 	if err != nil {
 		return nil, err

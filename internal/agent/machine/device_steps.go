@@ -211,7 +211,9 @@ func (hp *hotplug) matchDevices(ctx context.Context, m *catalogv1.Machine, g *gu
 }
 
 // recordDevices updates the devices in a machine's record.
-func (hp *hotplug) recordDevices(ctx context.Context, m *catalogv1.Machine, change func(*catalogv1.Machine) error) (*catalogv1.Machine, error) {
+func (hp *hotplug) recordDevices(
+	ctx context.Context, m *catalogv1.Machine, change func(*catalogv1.Machine) error,
+) (*catalogv1.Machine, error) {
 	ctx, cancel := reconcile.WriteContext(ctx, hp.Store)
 	defer cancel()
 	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {

@@ -79,7 +79,8 @@ values of --env.`,
 			return err
 		}
 		req.Spec.Template.Container.ImageId = image
-		res, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
+		res, err := session.CallWithProgress(ctx, sess, "creating app "+req.GetMeta().GetName(),
+			c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err

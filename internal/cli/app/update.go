@@ -147,7 +147,8 @@ func changedSizes(before []*argonv1.AppVolume, now *argonv1.App) []*client.Chang
 			continue
 		}
 		for _, m := range now.GetStatus().GetInstances() {
-			if name := appplan.VolumeName(v, m.GetStatus().GetInstanceOf().GetNumber()); slices.Contains(m.GetStatus().GetVolumeNames(), name) {
+			name := appplan.VolumeName(v, m.GetStatus().GetInstanceOf().GetNumber())
+			if slices.Contains(m.GetStatus().GetVolumeNames(), name) {
 				resizes = append(resizes, &client.Change{Name: name, Spec: &argonv1.VolumeSpec{SizeBytes: v.GetSizeBytes()}})
 			}
 		}

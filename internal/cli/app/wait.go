@@ -170,7 +170,8 @@ func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
 				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
 			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s",
-				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), stall, cmp.Or(why, "see `argon app show "+w.name+"`"))
+				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), stall,
+				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
 	}
@@ -199,7 +200,8 @@ func AtDesiredState(v *argonv1.App) bool {
 		return app.GetStatus().GetRunEnded() != nil || job.GetSchedule() != ""
 	}
 	if app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances() && len(v.GetStatus().GetInstances()) == int(v.GetStatus().GetDesiredInstances())
+		return v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances() &&
+			len(v.GetStatus().GetInstances()) == int(v.GetStatus().GetDesiredInstances())
 	}
 	for _, m := range v.GetStatus().GetInstances() {
 		if m.GetStatus().GetAssignedServerId() != "" {
@@ -214,7 +216,8 @@ func progressLine(v *argonv1.App) string {
 		nounOf(v), v.GetMeta().GetName(), v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances())
 	if v.GetSpec().GetJob() != nil {
 		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed",
-			v.GetMeta().GetName(), v.GetStatus().GetDone(), v.GetStatus().GetDesiredInstances(), v.GetStatus().GetHealthy(), v.GetStatus().GetFailed())
+			v.GetMeta().GetName(), v.GetStatus().GetDone(), v.GetStatus().GetDesiredInstances(),
+			v.GetStatus().GetHealthy(), v.GetStatus().GetFailed())
 	}
 	if v.GetStatus().GetUpdating() {
 		old := 0

@@ -41,7 +41,8 @@ func manifestNames(ctx context.Context, c *client.Client, namesOf func(*argonv1.
 func subjectNames(ctx context.Context, c *client.Client) ([]string, error) {
 	subjects := []string{"cluster"}
 	for kind, list := range map[string]completion.Lister{
-		"machine": completion.Names[*argonv1.Machine], "app": completion.Names[*argonv1.App], "share": completion.Names[*argonv1.Share], "volume": completion.Names[*argonv1.Volume],
+		"machine": completion.Names[*argonv1.Machine], "app": completion.Names[*argonv1.App],
+		"share": completion.Names[*argonv1.Share], "volume": completion.Names[*argonv1.Volume],
 	} {
 		names, err := list(ctx, c)
 		if err != nil {

@@ -32,7 +32,8 @@ servers can no longer return to the previous version.`,
 		Example: "  argon upgrade finish",
 		Args:    command.NoArgs,
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-			res, err := session.CallWithProgress(ctx, sess, "migrating the catalog", c.Cluster.FinishUpgrade, &argonv1.FinishUpgradeRequest{})
+			res, err := session.CallWithProgress(ctx, sess, "migrating the catalog", c.Cluster.FinishUpgrade,
+				&argonv1.FinishUpgradeRequest{})
 			if err == nil {
 				fmt.Fprintf(sess.Out, "the catalog has schema version %d\n", res.GetSchemaVersion())
 			}

@@ -272,7 +272,8 @@ func (d *demo) failover(ctx context.Context) (string, error) {
 	if v.GetStatus().GetServerName() == d.home.Name {
 		return "", fmt.Errorf("machine %s is still reported as running on server %s, which was killed", demoMachine, d.home.Name)
 	}
-	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill", demoMachine, v.GetStatus().GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
+	return fmt.Sprintf("machine %s runs on %s, %.2fs after the kill",
+		demoMachine, v.GetStatus().GetServerName(), d.Now().Sub(d.killed).Seconds()), nil
 }
 
 func (d *demo) countAgain(ctx context.Context) (string, error) {

@@ -32,7 +32,8 @@ func Resolve(ctx context.Context, sess *session.Session, c *client.Client, image
 	name := fetch.ImageName(image)
 	for _, i := range list {
 		if i.GetMeta().GetName() == name {
-			return "", fmt.Errorf("machine create: image %s already exists, imported from %s: %s", name, i.GetStatus().GetSource(), ConflictHint(name))
+			return "", fmt.Errorf("machine create: image %s already exists, imported from %s: %s",
+				name, i.GetStatus().GetSource(), ConflictHint(name))
 		}
 	}
 	header := &argonv1.ImportImageRequest_Header{Name: name}

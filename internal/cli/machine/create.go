@@ -181,7 +181,8 @@ func create(
 	if req.Spec.Image, err = image.Resolve(ctx, sess, c, req.GetSpec().GetImage()); err != nil {
 		return nil, err
 	}
-	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
+	return session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(), c.Resources.CreateResource,
+		client.CreateRequest(req))
 }
 
 func createFromURL(

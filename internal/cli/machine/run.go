@@ -65,7 +65,8 @@ The kernel comes from the server that handles the request, which must have one.`
 			return err
 		}
 		req.Spec.Image = disk
-		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
+		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(),
+			c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err

@@ -129,7 +129,8 @@ func (w *machineWait) evaluate(v *argonv1.Machine, now time.Time) (done bool, er
 	}
 	reason := cmp.Or(m.GetStatus().GetReason(), "see `argon events --kind machine --name "+w.name+"`")
 	if m.GetStatus().GetDesired() != w.goal.desired {
-		return false, fmt.Errorf("machine %s: desired state changed to %s: %s", w.name, record.FormatEnum(m.GetStatus().GetDesired()), reason)
+		return false, fmt.Errorf("machine %s: desired state changed to %s: %s",
+			w.name, record.FormatEnum(m.GetStatus().GetDesired()), reason)
 	}
 	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)

@@ -86,7 +86,9 @@ With --snapshot, the share is a clone of another share's snapshot. Add
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Meta.Name, spec.SizeBytes, spec.MemoryBytes = args[0], size.Bytes, memory.Bytes
-		if _, err := session.CallWithProgress(ctx, sess, "creating share "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req)); err != nil {
+		_, err := session.CallWithProgress(ctx, sess, "creating share "+req.GetMeta().GetName(),
+			c.Resources.CreateResource, client.CreateRequest(req))
+		if err != nil {
 			return err
 		}
 		return awaitAndPrint(ctx, sess, c, req.GetMeta().GetName(), wait, *f)

@@ -340,7 +340,8 @@ must not be in use by a running machine or a connected client.`,
 				fmt.Fprintf(sess.Out, "volume %s is being rolled back to snapshot %s\n", name, p.name)
 				continue
 			}
-			if _, err := watch.Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool { return v.GetStatus().GetRollbackTo() == 0 }); err != nil {
+			if _, err := watch.Volume(ctx, sess, c, name,
+				func(v *argonv1.Volume) bool { return v.GetStatus().GetRollbackTo() == 0 }); err != nil {
 				return err
 			}
 			fmt.Fprintf(sess.Out, "volume %s rolled back to snapshot %s\n", name, p.name)

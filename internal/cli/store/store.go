@@ -114,7 +114,8 @@ func creation(sess *session.Session, cmd *cobra.Command, request func() (*argonv
 			return err
 		}
 		req.Meta.Name = args[0]
-		res, err := session.CallWithProgress(ctx, sess, "checking store "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
+		res, err := session.CallWithProgress(ctx, sess, "checking store "+req.GetMeta().GetName(),
+			c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			return err
 		}
@@ -203,7 +204,8 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Long: `Removes stores that have no volumes or shares. The Ceph cluster of a deployed
 store is destroyed, and its disks are released. An external Ceph cluster is left
 unchanged.`,
-		Example: "  argon store rm big", Args: command.TakesSome("NAME"), ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Store]),
+		Example: "  argon store rm big", Args: command.TakesSome("NAME"),
+		ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Store]),
 	}
 	yes.Add(cmd)
 	force := cmd.Flags().Bool("force", false, "do not wait for servers that are down, or for volumes and shares that are being removed")

@@ -142,7 +142,8 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 		}},
 		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetEpoch()) }},
 		{Name: "condition", Value: func(v view) output.Cell {
-			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetPrimary().GetCondition()) + " " + v.GetStatus().GetPrimary().GetDetail()))
+			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetPrimary().GetCondition()) + " " +
+				v.GetStatus().GetPrimary().GetDetail()))
 		}},
 		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
 		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetBase()) }},

@@ -84,7 +84,8 @@ has no snapshots, and ties the machine that uses it to the server.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Meta.Name, req.Spec.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetMeta().GetName(), c.Resources.CreateResource, client.CreateRequest(req))
+		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetMeta().GetName(),
+			c.Resources.CreateResource, client.CreateRequest(req))
 		if err != nil {
 			return err
 		}

@@ -124,7 +124,8 @@ func startProblem(st *catalog.State, w backupplan.Workload, needsAgent bool) str
 				problem = cmp.Or(problem, describe(m))
 			}
 		}
-		return fmt.Sprintf("%d of %d instances are healthy: %s", view.GetStatus().GetHealthy(), view.GetStatus().GetDesiredInstances(), problem)
+		return fmt.Sprintf("%d of %d instances are healthy: %s",
+			view.GetStatus().GetHealthy(), view.GetStatus().GetDesiredInstances(), problem)
 	}
 	return ""
 }

@@ -95,7 +95,9 @@ func runningInstance(ctx context.Context, env *resource.Env, app string, number 
 	return found, nil
 }
 
-func execHere(ctx context.Context, env *resource.Env, m *catalogv1.Machine, stream execStream, start *argonv1.ExecInAppRequest_Start) error {
+func execHere(
+	ctx context.Context, env *resource.Env, m *catalogv1.Machine, stream execStream, start *argonv1.ExecInAppRequest_Start,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	input, typed := io.Pipe()

@@ -24,7 +24,9 @@ func (s Service) CreateShareSnapshot(
 		return nil, err
 	}
 	if v.GetStatus().GetSubvolume() == nil {
-		_, err = volumes.Snapshots{Env: s.Env}.CreateSnapshot(ctx, &argonv1.CreateSnapshotRequest{Volume: v.GetStatus().GetVolume(), Name: snapshot})
+		_, err = volumes.Snapshots{Env: s.Env}.CreateSnapshot(ctx, &argonv1.CreateSnapshotRequest{
+			Volume: v.GetStatus().GetVolume(), Name: snapshot,
+		})
 	} else {
 		err = s.changeSubvolume(ctx, name,
 			func(_ *catalog.State, app *catalogv1.App) error { return addSnapshot(app, snapshot) },

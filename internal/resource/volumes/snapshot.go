@@ -181,7 +181,9 @@ func requestSnapshots(
 
 // PlanSnapshots requests a snapshot of each volume, with the name, group and owner in the template. It
 // returns the snapshot IDs by volume ID.
-func PlanSnapshots(st *catalog.State, txn *catalog.Txn, volumes []*catalogv1.Volume, template *argonv1.Snapshot) (map[string]uint32, error) {
+func PlanSnapshots(
+	st *catalog.State, txn *catalog.Txn, volumes []*catalogv1.Volume, template *argonv1.Snapshot,
+) (map[string]uint32, error) {
 	ids := map[string]uint32{}
 	for _, v := range volumes {
 		if err := CheckSnapshotPossible(st, v, template.GetName()); err != nil {

@@ -105,7 +105,9 @@ func newVolume(env *resource.Env, st *catalog.State, txn *catalog.Txn, want Crea
 }
 
 // planCreate is like newVolume, but takes the store's driver as an argument.
-func planCreate(env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions) (*catalogv1.Volume, error) {
+func planCreate(
+	env *resource.Env, st *catalog.State, txn *catalog.Txn, store driver.Driver, want CreateOptions,
+) (*catalogv1.Volume, error) {
 	if old, ok := resource.ByName(&st.Volumes, want.Name); ok {
 		if want.Machine != "" {
 			return nil, NameConflict(st, old)
