@@ -113,12 +113,12 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err != nil {
 		return nil, err
 	}
-	if scope.delete {
-		for _, d := range desired {
-			if err := now.checkRead(d.Kind); err != nil {
-				return nil, err
-			}
+	for _, d := range desired {
+		if err := now.checkRead(d.Kind); err != nil {
+			return nil, err
 		}
+	}
+	if scope.delete {
 		removals, kept, err := now.planPrune(desired, scope)
 		return &argonv1.PlanApplyResponse{Removals: removals, Warnings: kept}, err
 	}

@@ -22,9 +22,6 @@ import (
 // checkDocument finds the mistakes in a document that would otherwise fail a step after earlier
 // steps have changed the cluster.
 func (p *State) checkDocument(d *Document) error {
-	if err := p.checkRead(d.Kind); err != nil {
-		return err
-	}
 	exists := p.names[d.Object] != ""
 	if d.directives.External && !exists {
 		return errors.New("declared as external, but does not exist")

@@ -416,7 +416,7 @@ func TestTenantSeesOnlyGrantedPools(t *testing.T) {
 	tenant.fails("unknown kind", "ListResources", `{"kind": "credential"}`)
 	tenant.fails("unknown kind", "CreateResource", `{}`)
 	document := manifest("{kind: device-pool, name: hidden, spec: {pciIds: ['10de:2204']}}")
-	tenant.ok("PlanApply", "%s", document)
+	tenant.fails("only a cluster admin", "PlanApply", "%s", document)
 	tenant.fails("for the whole cluster", "Apply", "%s", document)
 	if res := w.root.ok("ListEvents", `{"kind": "audit", "name": "hidden"}`); !res.has("CreateDevicePool") || !res.has("DENIED") {
 		t.Errorf("audit log: %s", res)

@@ -79,7 +79,8 @@ func TestOldDataCarriesOver(t *testing.T) {
 	c := newBackupCluster(t, devcluster.Options{Servers: 3, Netns: true, Binary: path})
 	c.do("image import tiny", harness.TinyImage(t)) // The harness needs the current API.
 	c.do("machine create --image tiny --memory 128MiB --publish 8080:80", machine)
-	c.do("volume create data --size 8MiB --label role=db")
+	c.do("volume create data --size 8MiB")
+	c.do("volume set data --label role=db")
 	c.do("project create shop --cpus 3")
 	c.do("secret set token --file", c.target.KeyFile)
 	c.do("device-pool create gpu --pci 10de:2204 --grant shop")

@@ -10,6 +10,7 @@ package invariant
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -68,7 +69,7 @@ func Check(s Snapshot) []*argonv1.Finding {
 	if len(r) == 0 { // Damaged records would cause misleading findings about other records.
 		checkRecords(&r, s.State)
 		checkClaims(&r, s)
-		each(&r, s.State, catalog.KindServer, &s.State.Servers, s.checkHost)
+		each(&r, s.State, catalog.KindServer, s.State.Servers.Values(), s.checkHost)
 	}
 	slices.SortFunc(r, func(a, b *argonv1.Finding) int {
 		return cmp.Or(cmp.Compare(a.GetLevel(), b.GetLevel()), cmp.Compare(Format(a), Format(b)))
@@ -102,8 +103,8 @@ func (r *report) about(st *catalog.State, kind string, meta *argonv1.Meta) subje
 }
 
 // each checks all records of one kind.
-func each[T schema.Object](r *report, st *catalog.State, kind string, all *catalog.Records[T], check func(subject, T)) {
-	for one := range all.Values() {
+func each[T schema.Object](r *report, st *catalog.State, kind string, all iter.Seq[T], check func(subject, T)) {
+	for one := range all {
 		s, project := r.about(st, kind, one.GetMeta()), one.GetMeta().GetProject()
 		if catalog.OwnedByProjects(kind) && project != record.InternalProject {
 			s.needs(catalog.KindProject, project, st.ProjectByKey(project) != nil)

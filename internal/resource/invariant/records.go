@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -24,25 +25,23 @@ import (
 const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
 
 func checkRecords(r *report, st *catalog.State) {
-	each(r, st, catalog.KindMachine, &st.Machines, checkMachine)
-	each(r, st, catalog.KindApp, &st.Apps, checkApp)
-	each(r, st, catalog.KindVolume, &st.Volumes, checkVolume)
-	each(r, st, catalog.KindCheckpoint, &st.Checkpoints, checkCheckpoint)
-	each(r, st, catalog.KindImage, &st.Images, checkImage)
-	each(r, st, catalog.KindNetwork, &st.Networks, checkNetwork)
-	each(r, st, catalog.KindSecret, &st.Secrets, noRules)
-	each(r, st, catalog.KindFirewallRule, &st.Firewall, checkFirewallRule)
-	each(r, st, catalog.KindFloatingIP, &st.FloatingIPs, checkFloatingIP)
-	each(r, st, catalog.KindProject, &st.Projects, checkProject)
-	each(r, st, catalog.KindUser, &st.Users, noRules)
-	each(r, st, catalog.KindGroup, &st.Groups, noRules)
-	each(r, st, catalog.KindBackupPolicy, &st.BackupPolicies, noRules)
-	each(r, st, catalog.KindBackupJob, &st.BackupJobs, checkBackupJob)
-	each(r, st, catalog.KindTask, &st.Tasks, checkTask)
-	each(r, st, catalog.KindDevicePool, &st.DevicePools, noRules)
-	each(r, st, catalog.KindBackupTarget, &st.BackupTargets, noRules)
-	each(r, st, catalog.KindNotifier, &st.Notifiers, noRules)
-	each(r, st, catalog.KindStore, &st.Stores, noRules)
+	each(r, st, catalog.KindMachine, st.Machines.Values(), checkMachine)
+	each(r, st, catalog.KindApp, st.Apps.Values(), checkApp)
+	each(r, st, catalog.KindVolume, st.Volumes.Values(), checkVolume)
+	each(r, st, catalog.KindCheckpoint, st.Checkpoints.Values(), checkCheckpoint)
+	each(r, st, catalog.KindImage, st.Images.Values(), checkImage)
+	each(r, st, catalog.KindNetwork, st.Networks.Values(), checkNetwork)
+	each(r, st, catalog.KindSecret, st.Secrets.Values(), noRules)
+	each(r, st, catalog.KindFirewallRule, st.Firewall.Values(), checkFirewallRule)
+	each(r, st, catalog.KindFloatingIP, st.FloatingIPs.Values(), checkFloatingIP)
+	each(r, st, catalog.KindProject, st.Projects.Values(), checkProject)
+	each(r, st, catalog.KindBackupJob, st.BackupJobs.Values(), checkBackupJob)
+	each(r, st, catalog.KindTask, st.Tasks.Values(), checkTask)
+	for _, kind := range schema.Kinds() {
+		if !catalog.OwnedByProjects(kind) && kind != catalog.KindProject {
+			each(r, st, kind, st.From(kind, ""), noRules)
+		}
+	}
 }
 
 // noRules is for a kind that has only the invariants of all records.
