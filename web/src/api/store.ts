@@ -43,6 +43,8 @@ export interface Entry<View, Rec> extends Named {
   status: "status" extends keyof Rec ? NonNullable<Rec["status"]> : never;
 }
 
+const lastChange = (meta?: Meta) => meta?.lastChange?.fromRevision ?? 0n;
+
 /** The live objects of one kind. Changes become visible together when they are published. */
 class Collection<View, Rec extends { meta?: Meta; status?: unknown }> {
   private staged = new Map<string, Entry<View, Rec>>();
@@ -81,6 +83,7 @@ class Collection<View, Rec extends { meta?: Meta; status?: unknown }> {
     const record = this.recordOf(view);
     if (!record?.meta) return;
     const { meta } = record;
+    if (lastChange(meta) < lastChange(this.staged.get(id)?.meta)) return; // See showUpdate.
     this.staged.set(id, {
       id,
       ...pinned(this.catalogKind, meta),
@@ -139,6 +142,17 @@ export const names = (entries: Named[]) => entries.map((entry) => entry.name);
 export const serverName = (id?: string) => live.server.get(id)?.name ?? "";
 
 const collections = Object.values(live);
+
+/** Shows the result of an update before the watch does, so that the user's next change does not conflict with it. */
+export function showUpdate(updated: { meta?: Meta }) {
+  const id = updated.meta?.id ?? "";
+  for (const collection of connection.value === "live" ? collections : []) {
+    const shown = collection.get(id);
+    if (!shown || lastChange(shown.meta) >= lastChange(updated.meta)) continue;
+    collection.put(id, updated as never);
+    collection.publish();
+  }
+}
 
 function stage(response: WatchClusterResponse) {
   for (const id of response.removedIds) collections.forEach((c) => c.remove(id));

@@ -3,6 +3,7 @@ import { type ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
+import { showUpdate } from "@/api/store";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
 import { AccessScope } from "@/gen/argon/v1/permission_pb";
 import { type DeleteResourceRequest, type Resource, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
@@ -65,6 +66,10 @@ export const updateAction = <K extends Case>(field: K, spec: UnaryAction<Change<
       const mask = [...paths.map((path) => `spec.${path}`), ...labels.map((key) => `meta.labels.${key}`)];
       if (draft.deletionProtection !== undefined) mask.push("meta.deletion_protection");
       return { resource: wrap(field, draft), updateMask: { paths: mask }, newName };
+    },
+    done(response, values) {
+      showUpdate(response.resource?.kind.value ?? {});
+      return spec.done?.(response, values);
     },
   });
 
