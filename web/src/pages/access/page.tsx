@@ -1,7 +1,8 @@
 import { rpc } from "@/api/rpc";
 import { can, isClusterAdmin } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
-import { CredentialType, HostAccess, HostAccessSchema, type ProjectSpec } from "@/gen/argon/v1/access_pb";
+import { CredentialType, type ProjectSpec } from "@/gen/argon/v1/access_pb";
+import { HostAccess, HostAccessSchema } from "@/gen/argon/v1/permission_pb";
 import { AuditResult, type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
 import { type Field, type Values } from "@/lib/action";
 import { type Amount, compare, enumName, exactSize } from "@/lib/format";
