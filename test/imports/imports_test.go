@@ -52,7 +52,7 @@ func TestCephStaysBehindTheDriver(t *testing.T) {
 		"volume/driver", "agent/rbdimage", "resource/stores", "cli/store", "cli/disk", // the store itself
 		"controller/subvolumes", "agent/app", "app/container/setup", "share/archive", // shares in CephFS
 		"daemon", "rpc/backend", // composition
-"cluster/recovery", // It fences the clients of the lost cluster.
+		"cluster/recovery", // It fences the clients of the lost cluster.
 	}
 	isCeph := func(pkg string) bool { return strings.Contains(pkg, "/ceph") }
 	for pkg, imports := range readGraph(t) {
