@@ -17,6 +17,7 @@ func TestProgress(t *testing.T) {
 		{"", one + " healthy:1 updating:true", "updating", ""},
 		{"", one + ` healthy:1 failed_update{rolled_back:true reason:"crash"}`, "", "update failed: crash; the next update or restart clears this failure"},
 		{"", `instances{status{assigned_server_id:"A"}}`, "stopping", ""},
+		{"", one + " instances{status{crashes:2 state:MACHINE_STATE_FAILED}}", "", "an instance is in a crash loop"},
 		{"job{}", one, "0 of 1 tasks done", ""},
 		{"job{}", one + " run:1 run_ended{} failed:1", "", "1 of 1 tasks failed"},
 		{`job{schedule:"@daily"}`, one, "", ""},

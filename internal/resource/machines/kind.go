@@ -71,8 +71,8 @@ func storedSpec(s *argonv1.MachineSpec) *argonv1.MachineSpec {
 	return s
 }
 
-// plan checks a machine against the cluster. It applies to every writer of a
-// spec: a creation, an update, a clone, a restore and a resume from a checkpoint.
+// plan checks a machine against the cluster. It applies to every writer of a spec: a creation, an update, a clone, a
+// restore and a resume from a checkpoint.
 func plan(_ context.Context, w standard.Write, old, m *catalogv1.Machine) error {
 	st, s := w.State, m.GetSpec()
 	if name := m.GetMeta().GetName(); name != old.GetMeta().GetName() {

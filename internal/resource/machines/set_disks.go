@@ -37,8 +37,8 @@ func keepVolumes(st *catalog.State, m *catalogv1.Machine, had, s *argonv1.Machin
 		if i := appplan.IndexOfVolume(had.GetVolumes(), v); i >= 0 {
 			was := had.GetVolumes()[i]
 			v.SizeBytes, v.Replicas = max(v.GetSizeBytes(), was.GetSizeBytes()), cmp.Or(v.GetReplicas(), was.GetReplicas())
-			v.Path, v.Local, v.FileSystem = path.Clean(v.GetPath()), v.GetLocal() ||
-				was.GetLocal(), cmp.Or(v.GetFileSystem(), was.GetFileSystem())
+			v.Path, v.Local = path.Clean(v.GetPath()), v.GetLocal() || was.GetLocal()
+			v.FileSystem = cmp.Or(v.GetFileSystem(), was.GetFileSystem())
 			if driver.Satisfies(catalog.Named(&st.Volumes, v.GetName()), v.GetStorage()) {
 				v.Storage = nil
 			}

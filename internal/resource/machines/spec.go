@@ -92,8 +92,7 @@ func CheckCPULimit(name string, cpus uint32, s *argonv1.Limits) error {
 func checkHardware(s *argonv1.MachineSpec) error {
 	u, err := url.Parse(s.GetBootUrl())
 	switch most := s.GetMaxMemoryBytes(); {
-	case s.GetBootUrl() != "" &&
-		(err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == ""):
+	case s.GetBootUrl() != "" && (err != nil || u.Scheme != "http" && u.Scheme != "tftp" || u.Host == ""):
 		return fmt.Errorf("invalid boot URL %.60q (want an http or tftp URL)", fetch.Redact(s.GetBootUrl()))
 	case err == nil && u.User != nil:
 		return errors.New("a boot URL cannot contain credentials, because DHCP and listings expose it: give --boot-url without them")
