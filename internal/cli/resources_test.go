@@ -409,3 +409,11 @@ func TestZeroIsNotIgnored(t *testing.T) {
 		t.Errorf("0 vCPUs: got %v, want a refusal", err)
 	}
 }
+
+func TestCloneShowsItsCD(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect("", "machine create m --image debian --cdrom cd --stopped", 0, "")
+	a.expect("", "machine clone m twin --stopped --no-wait", 0, "")
+	a.expect("", "get machine twin -o yaml", 0, "cd: cd")
+}

@@ -77,20 +77,12 @@ func MachineSpec(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineSpec {
 		}
 		switch v.GetMedium() {
 		case argonv1.Medium_MEDIUM_CD:
-			s.Cd = imageOfMedium(st, v)
+			s.Cd = imageOf(st, v)
 		case argonv1.Medium_MEDIUM_FLOPPY:
-			s.Floppy = imageOfMedium(st, v)
+			s.Floppy = imageOf(st, v)
 		}
 	}
 	return s
-}
-
-// imageOfMedium is like imageOf, but also finds the image of a medium that was cloned with its machine.
-func imageOfMedium(st *catalog.State, v *catalogv1.Volume) string {
-	for v != nil && v.GetImageId() == "" {
-		v = st.Volumes.Get(v.GetBase().GetVolumeId())
-	}
-	return imageOf(st, v)
 }
 
 // OwnDisk returns the first disk that was created with a machine, or nil.

@@ -156,6 +156,9 @@ func planCreate(
 	}
 	if parent, ok := resource.ByName(&st.Volumes, want.Parent); ok {
 		v.Medium, v.FloppyBytes, v.Storage = parent.GetMedium(), parent.GetFloppyBytes(), parent.GetStorage()
+		if v.GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED { // A machine's spec names a medium by its image.
+			v.ImageId = parent.GetImageId()
+		}
 	}
 	if proto.Size(want.Storage) > 0 {
 		both := &argonv1.Storage{}
