@@ -27,7 +27,7 @@ func Volume(st *catalog.State, v *catalogv1.Volume) *argonv1.Volume {
 	return out
 }
 
-// volumeProgress says why a volume is not ready, or returns "".
+// volumeProgress reports why a volume is not ready, or returns "".
 func volumeProgress(v *catalogv1.Volume, s *argonv1.VolumeStatus) string {
 	switch {
 	case s.GetHealth() != argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:

@@ -31,8 +31,9 @@ func survivability(st *catalog.State, reserve *argonv1.SpareCapacity) *argonv1.S
 	for i := range st.Images.Values() {
 		t.addImage(i)
 	}
-	if store := driver.Deployed(st); store.Redundancy().Created {
-		t.addStore(store.Name(), store.Redundancy())
+	store := driver.Deployed(st)
+	if r := store.Redundancy(); r.Created {
+		t.addStore(store.Name(), r)
 	}
 	if reserve.GetMoreUnknown() {
 		t.lower(int(reserve.GetServers()), argonv1.SurvivabilityLimit_SURVIVABILITY_LIMIT_UNKNOWN,

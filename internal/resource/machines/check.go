@@ -80,6 +80,8 @@ func checkNameFree(st *catalog.State, name string) error {
 // check is cluster-wide, because a published port is opened on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := resource.Object{Kind: "machine", Name: machine}
+	store := driver.Deployed(st)
+	storePorts := store.Ports()
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		if a := record.PortAddress(p); a.IsGlobalUnicast() && !isServerAddress(st, a) {
@@ -88,7 +90,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
 		}
-		if store := driver.Deployed(st); !p.GetUdp() && slices.Contains(store.Ports(), uint16(p.GetClusterPort())) {
+		if !p.GetUdp() && slices.Contains(storePorts, uint16(p.GetClusterPort())) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: port %s is reserved for the Ceph daemons of store %s: publish another port",
 				is, word, store.Name())

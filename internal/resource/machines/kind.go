@@ -32,7 +32,7 @@ func rules(imported bool) standard.Kind {
 			}
 			keepSettings(w, old, m)
 			if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
-				return checkSpec(m.GetMeta().GetName(), s) // It fails. Nobody means to shrink a guest to the default size.
+				return checkSpec(m.GetMeta().GetName(), s) // This refuses 0, which the default would replace.
 			}
 			return rejectInstance(old)
 		},

@@ -62,7 +62,7 @@ type Rules[R, P schema.Object] struct {
 	Inspect func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
 	// Reveal adds the secret fields that Plan has stored outside the record.
 	Reveal func(ctx context.Context, env *resource.Env, st *catalog.State, r R, out P)
-	// Warn says why a valid resource has no effect. The resource is then not ready, and a write returns the warnings.
+	// Warn reports why a valid resource has no effect. The resource is then not ready, and a write returns the warnings.
 	Warn func(P) []string
 }
 

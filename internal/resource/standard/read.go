@@ -105,7 +105,7 @@ func (s Service) list(
 	return res, err
 }
 
-// maxFilterValues limits the values of all fields in a filter, each of which is compared with every resource.
+// maxFilterValues limits the values of all fields in a filter. Each value is compared with every resource.
 const maxFilterValues = 32
 
 // parseFilter returns a function that reports whether a resource matches ListResourcesRequest.filter.
