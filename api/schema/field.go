@@ -54,6 +54,11 @@ func IsInputOnly(f protoreflect.FieldDescriptor) bool {
 	return proto.GetExtension(f.Options(), argonv1.E_InputOnly).(bool)
 }
 
+// IsOutputOnly reports whether only the cluster sets a field of a spec.
+func IsOutputOnly(f protoreflect.FieldDescriptor) bool {
+	return proto.GetExtension(f.Options(), argonv1.E_OutputOnly).(bool)
+}
+
 // HostAccess returns the grant that the members of a project need to set a field, or 0.
 func HostAccess(f protoreflect.FieldDescriptor) argonv1.HostAccess {
 	return proto.GetExtension(f.Options(), argonv1.E_NeedsHostAccess).(argonv1.HostAccess)
@@ -155,6 +160,9 @@ func (f Field) Inherit(r, from Object) {
 
 // EnumWord returns the short form of an enum value, such as "allow".
 func EnumWord(v protoreflect.EnumValueDescriptor) string {
+	if word := proto.GetExtension(v.Options(), argonv1.E_Word).(string); word != "" {
+		return word
+	}
 	zero := v.Parent().(protoreflect.EnumDescriptor).Values().ByNumber(0)
 	common := strings.TrimSuffix(string(zero.Name()), "UNSPECIFIED")
 	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(string(v.Name()), common), "_", "-"))

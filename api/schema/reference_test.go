@@ -12,11 +12,11 @@ import (
 func TestDroppedReferencesAreInTopLevelLists(t *testing.T) {
 	var check func(d protoreflect.MessageDescriptor, depth int, droppable bool)
 	check = func(d protoreflect.MessageDescriptor, depth int, droppable bool) {
-		for _, f := range referringFields(d) {
+		for _, f := range referringFields(d, "", isAny) {
 			droppable := droppable && f.field.IsList() == (depth == 0)
-			if f.target == nil {
+			if f.inside != nil {
 				check(f.field.Message(), depth+1, droppable)
-			} else if f.target.GetOnDelete() == argonv1.OnDelete_ON_DELETE_DROP && !droppable {
+			} else if f.ref.OnDelete == argonv1.OnDelete_ON_DELETE_DROP && !droppable {
 				t.Errorf("%s cannot be dropped", f.field.FullName())
 			}
 		}

@@ -38,6 +38,14 @@ var fieldsByKind = sync.OnceValue(func() map[string]protoreflect.FieldDescriptor
 // Kinds returns the sorted names of the kinds that have the standard methods.
 func Kinds() []string { return slices.Sorted(maps.Keys(fieldsByKind())) }
 
+// KindsInOrder returns the declarations of all kinds. Each follows the kinds that it refers to.
+func KindsInOrder() (kinds []*argonv1.Kind) {
+	for i := range envelope().Fields().Len() {
+		kinds = append(kinds, KindOfMessage(envelope().Fields().Get(i).Message()))
+	}
+	return kinds
+}
+
 // Kind returns the declaration of the named kind, or nil if there is none.
 func Kind(name string) *argonv1.Kind {
 	if f := fieldsByKind()[name]; f != nil {

@@ -11,7 +11,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 )
 
 func sizes(text string) (uint64, error) {
@@ -146,7 +145,7 @@ func FuzzRead(f *testing.F) {
 		for _, d := range list {
 			d.Changes(d.Request)
 			d.Merge(schema.New(schema.KindOf(d.Request)))
-			reference.All(d.Request)
+			schema.References(d.Request)
 		}
 	})
 }

@@ -71,7 +71,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 		at, w, h := in.join(f.JSONName(), string(f.Name())), want.Get(f), have.Get(f)
 		switch {
 		case inside == unsetMessage{}:
-			if have.Has(f) && !emptyMeansAbsent(h.Message()) {
+			if have.Has(f) && !schema.MeansUnset(h.Message()) {
 				differs(Change{at.field, at.mask, at.path, show(f, h, true), show(f, w, false)})
 			}
 		case f.IsList() && f.Message() != nil && w.List().Len() == h.List().Len():
@@ -80,10 +80,10 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 				one := comparedFields(inside.([]any)[i], f.Message())
 				compare(one, w.List().Get(i).Message(), h.List().Get(i).Message(), at.join(fmt.Sprintf("[%d].", i), "."), differs)
 			}
-		case isMessage(f) && (have.Has(f) || emptyMeansAbsent(h.Message())):
+		case isMessage(f) && (have.Has(f) || schema.MeansUnset(h.Message())):
 			one, _ := inside.(map[string]any)
 			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
-		case isMessage(f) || !same(f, w, h), at.inList && f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
+		case isMessage(f) || !schema.Satisfies(f, h, w), at.inList && f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
 			differs(Change{at.field, at.mask, at.path, show(f, h, have.Has(f)), show(f, w, true)})
 		}
 	}
@@ -94,9 +94,9 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 // key fields, all its fields are compared.
 func comparedFields(present any, element protoreflect.MessageDescriptor) map[string]any {
 	given, _ := present.(map[string]any)
-	fields, keys := map[string]any{}, listKeys(element)
+	fields, keys := map[string]any{}, schema.ListKeys(element)
 	for i := range element.Fields().Len() {
-		if f := element.Fields().Get(i); !f.IsList() && (keys == nil || slices.Contains(keys, f.Name())) {
+		if f := element.Fields().Get(i); !f.IsList() && (keys == nil || slices.Contains(keys, f)) {
 			fields[string(f.Name())] = nil
 		}
 	}
@@ -177,7 +177,7 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 	for name, inside := range present {
 		f := fields.ByName(protoreflect.Name(name))
 		switch {
-		case f.IsList() && f.Message() != nil && listKeys(f.Message()) != nil:
+		case f.IsList() && f.Message() != nil && schema.ListKeys(f.Message()) != nil:
 			mergeList(inside.([]any), want.Get(f).List(), have.Mutable(f).List())
 		case isMessage(f) && inside != unsetMessage{}:
 			one, _ := inside.(map[string]any)
@@ -212,8 +212,34 @@ func mergeList(present []any, want, have protoreflect.List) {
 }
 
 func sameKeys(a, b protoreflect.Message) bool {
-	return !slices.ContainsFunc(listKeys(a.Descriptor()), func(key protoreflect.Name) bool {
-		f := a.Descriptor().Fields().ByName(key)
-		return !same(f, a.Get(f), b.Get(f))
+	return !slices.ContainsFunc(schema.ListKeys(a.Descriptor()), func(key protoreflect.FieldDescriptor) bool {
+		return !schema.Satisfies(key, b.Get(key), a.Get(key))
 	})
+}
+
+// omitClusterFields excludes from comparison the fields whose values the cluster chooses. It
+// deletes them from the "present" map, which holds the fields that a document sets. prefix is the
+// path of m within the request.
+func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
+	for name, inside := range present {
+		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
+		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).GetComputed(), prefix+name)
+		createOnly := schema.IsCreateOnly(f) || slices.Contains(kindNamed(kind).GetCreateOnly(), prefix+name)
+		switch {
+		case schema.IsOutputOnly(f), createOnly, computed && isZero(m, f):
+			delete(present, name)
+		case isMessage(f):
+			fields, _ := inside.(map[string]any)
+			omitClusterFields(kind, fields, m.Get(f).Message(), prefix+name+".")
+		case f.IsList() && f.Message() != nil:
+			for i, element := range inside.([]any) {
+				fields, _ := element.(map[string]any)
+				omitClusterFields(kind, fields, m.Get(f).List().Get(i).Message(), prefix+name+".")
+			}
+		}
+	}
+}
+
+func isZero(m protoreflect.Message, f protoreflect.FieldDescriptor) bool {
+	return !m.Has(f) || f.Message() != nil && f.Cardinality() != protoreflect.Repeated && proto.Size(m.Get(f).Message().Interface()) == 0
 }

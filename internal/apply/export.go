@@ -120,7 +120,7 @@ func (p *State) export(k kind, name string) (string, error) {
 // exported reports whether a field belongs in an exported document. It returns false for
 // credentials and for fields that only the cluster sets.
 func exported(f protoreflect.FieldDescriptor) bool {
-	return !schema.IsSecret(f) && !slices.Contains(outputOnly, f.FullName())
+	return !schema.IsSecret(f) && !schema.IsOutputOnly(f)
 }
 
 // encodeMessage is the inverse of translator.message. It omits unset fields.

@@ -14,7 +14,7 @@ import (
 // does not notice when a field is renamed.
 func TestFieldPathsExist(t *testing.T) {
 	for _, k := range kinds {
-		for _, path := range slices.Concat(k.createOnly, k.computed) {
+		for _, path := range slices.Concat(k.GetCreateOnly(), k.GetComputed()) {
 			message := schema.New(k.resource).ProtoReflect().Descriptor()
 			for name := range strings.SplitSeq(path, ".") {
 				field := message.Fields().ByName(protoreflect.Name(name))

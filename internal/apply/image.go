@@ -7,10 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/images"
 )
@@ -127,4 +129,58 @@ func declaredLogins(desired []*Document) map[string]image.Login {
 		}
 	}
 	return logins
+}
+
+// imageOf returns the image that a step needs, or nil.
+func (p *State) imageOf(s Step) *argonv1.StepImage {
+	var source, format string
+	kind := catalog.KindImage
+	switch as := s.desired.(type) {
+	case *argonv1.App:
+		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
+			source, format, kind = of.GetImageId(), string(image.App), appImage
+		}
+	case *argonv1.Machine:
+		switch of := as.GetSpec().GetContainer(); {
+		case len(s.changes) > 0: // the disk already exists
+		case of != nil:
+			source, format = cmp.Or(of.GetImageId(), as.GetSpec().GetImage()), string(image.AppDisk)
+		default:
+			source = as.GetSpec().GetImage()
+		}
+	}
+	if source == "" {
+		return nil
+	}
+	return &argonv1.StepImage{
+		Source: source, Format: format, Name: p.names[object(kind, fetch.Redact(source))], Manifest: s.file.GetName(),
+		Pull: s.pull,
+	}
+}
+
+// setImage makes a step use the named image.
+func (s Step) setImage(name string) {
+	switch as := s.desired.(type) {
+	case *argonv1.App:
+		as.Spec.Template.Container.ImageId = name
+	case *argonv1.Machine:
+		as.Spec.Image = name
+		if of := as.GetSpec().GetContainer(); of != nil {
+			of.ImageId = ""
+		}
+	}
+}
+
+// assumeImage replaces an image that has yet to be imported with one that suits every app and server.
+func (c Service) assumeImage(st *catalog.State, of *argonv1.Container) *catalog.State {
+	i := &catalogv1.Image{
+		Meta: st.NewMeta(strings.ToLower(catalog.NewID())), SourceFormat: string(image.App),
+		Config: &argonv1.ImageConfig{Entrypoint: []string{"true"}, Health: &argonv1.HealthCheck{Command: []string{"true"}}},
+	}
+	for number := range argonv1.Architecture_name {
+		i.Architectures = append(i.Architectures, argonv1.Architecture(number))
+	}
+	of.ImageId = i.GetMeta().GetName()
+	next, _ := c.Env.Store.Txn().Create(i).Preview(st)
+	return next
 }

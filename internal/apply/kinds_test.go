@@ -4,6 +4,9 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -15,6 +18,23 @@ func TestEveryCatalogKindIsDescribed(t *testing.T) {
 	}
 	described = slices.Compact(slices.Sorted(slices.Values(described))) // apps and shares have the same record
 	if want := slices.Sorted(slices.Values(catalog.NamedKinds())); !slices.Equal(described, want) {
-		t.Errorf("kinds.go describes %v, but the catalog has %v: add the kind to kinds", described, want)
+		t.Errorf("documents describe %v, but the catalog has %v: add the kind to the message Resource", described, want)
+	}
+}
+
+func TestKindsFollowTheirTargets(t *testing.T) {
+	var visit func(kind int, d protoreflect.MessageDescriptor)
+	visit = func(kind int, d protoreflect.MessageDescriptor) {
+		for i := range d.Fields().Len() {
+			f := d.Fields().Get(i)
+			if target := schema.RefersTo(f).GetKind(); slices.Index(Kinds, target) > kind {
+				t.Errorf("%s refers to a %s, which must therefore precede %s in the message Resource", f.FullName(), target, Kinds[kind])
+			} else if f.Message() != nil {
+				visit(kind, f.Message())
+			}
+		}
+	}
+	for i, k := range kinds {
+		visit(i, schema.Spec(schema.New(k.resource)).ProtoReflect().Descriptor())
 	}
 }

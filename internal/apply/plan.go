@@ -1,9 +1,7 @@
 package apply
 
 import (
-	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -13,9 +11,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
-	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 )
 
 // Step creates or updates one resource.
@@ -32,6 +28,8 @@ type Step struct {
 	volumesBefore []*argonv1.AppVolume
 	// interim is the app revision that handOver has created, or 0.
 	interim uint32
+	// conflict is the error for which dryRun has postponed the step, or nil.
+	conflict error
 }
 
 func (s Step) String() string {
@@ -67,7 +65,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			continue
 		}
 		found.add(p.checkReferences(d, desired))
-		reference.Rename(d.Request, p.nameOf)
+		schema.RewriteReferences(d.Request, p.nameOf)
 		switch {
 		case p.resources[d.Object] != nil:
 			if s := p.planUpdate(d, &found); len(s.changes) > 0 {
@@ -82,21 +80,6 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 		}
 	}
 	return steps, found.err()
-}
-
-// checkCreation requires the fields that only the document of an existing workload may omit.
-func checkCreation(d *Document) error {
-	r := schema.Wrap(d.Request)
-	app, m := r.GetApp().GetSpec().GetTemplate().GetContainer(), r.GetMachine().GetSpec()
-	switch {
-	case r.GetApp() != nil && app.GetImageId() == "" && !app.GetBus():
-		return errors.New("spec.template.container.imageId is required")
-	case m.GetContainer() != nil && m.GetContainer().GetImageId()+m.GetImage() == "":
-		return errors.New("spec.container.imageId is required")
-	case startsWithoutInstances(d):
-		return errors.New("spec.instances: a new app needs at least one instance")
-	}
-	return nil
 }
 
 // planUpdate returns the step for an existing resource, which has no changes if the resource matches the document.
@@ -127,40 +110,30 @@ func (p *State) planUpdate(d *Document, found *problems) Step {
 	return s
 }
 
-// startsWithoutInstances reports whether an app's document explicitly asks for zero instances. This
-// needs special handling because a creation replaces zero with the default of one.
-func startsWithoutInstances(d *Document) bool {
-	s, spec := schema.Wrap(d.Request).GetApp().GetSpec(), d.present[schema.SpecPath].(map[string]any)
-	_, given := spec["instances"]
-	return given && s.GetInstances() == 0 && !s.GetEverywhere() && s.GetJob() == nil
-}
-
-// instanceSuffix matches the numeric suffix of an app instance's name.
-var instanceSuffix = regexp.MustCompile(`-[0-9]+$`)
-
 // checkReferences returns an error for each resource that a document refers to, but that neither
 // exists in the cluster nor is defined by another document.
 func (p *State) checkReferences(d *Document, desired []*Document) error {
 	var found problems
-	var had []reference.Reference // These may have outlived their targets.
+	var had []schema.Reference // These may have outlived their targets.
 	if have, ok := p.resources[d.Object]; ok {
-		had = reference.All(have)
+		had = schema.References(have)
 	}
-	for _, r := range reference.All(d.Request) {
-		r.Name = fetch.Redact(r.Name)
+	for _, r := range schema.References(d.Request) {
+		known, target := slices.Contains(had, r), targetOf(r)
+		r.Kind, r.Name = target.Kind, target.Name
 		has := func(kind, name string) bool {
 			return slices.ContainsFunc(desired, func(d *Document) bool { return d.Kind == kind && d.Name == name })
 		}
 		switch {
-		case slices.Contains(had, r), p.unread[r.Kind]:
+		case known, p.unread[r.Kind]:
 		case kindNamed(d.Kind).clusterWide() && catalog.OwnedByProjects(r.Kind): // it may be in another project
-		case p.names[object(r.Kind, r.Name)] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
+		case p.names[target] != "", has(r.Kind, r.Name), r.Kind == catalog.KindNetwork && r.Name == "":
 		case r.Kind == catalog.KindMachine &&
 			(has(catalog.KindShare, r.Name) || has(catalog.KindApp, r.Name) ||
 				has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
-		case r.Kind == reference.AppImage && r.Name != "": // it may be in a registry, or in a file that the client imports
+		case r.Kind == appImage && r.Name != "": // it may be in a registry, or in a file that the client imports
 		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
-		case r.Kind == reference.AppImage, r.Kind == catalog.KindImage && image.IsLocalFile(r.Name):
+		case r.Kind == appImage, r.Kind == catalog.KindImage && image.IsLocalFile(r.Name):
 			found.add(fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == catalog.KindSecret:
 			found.add(resource.WithRemedies(fmt.Errorf("%s: %s: %s: secret %q not found", d.Where, d, r.Field, r.Name),

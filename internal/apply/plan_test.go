@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
@@ -38,7 +38,7 @@ func sampleState() *State {
 		},
 	})
 	p.add("machine", &argonv1.Machine{Meta: &argonv1.Meta{Name: "busy"}, Spec: &argonv1.MachineSpec{}})
-	p.refer(reference.AppImage, meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
+	p.refer(appImage, meta("nginx-1-27"), "nginx-1-27", "nginx:1.27")
 	p.refer("image", meta("debian"), "debian")
 	return p
 }
@@ -105,7 +105,7 @@ func TestApplyPlans(t *testing.T) {
 // the image.
 func TestApplyFindsImageByRedactedURL(t *testing.T) {
 	p := &State{names: map[resource.Object]string{object("image", "https://xxxxx@host/a.img"): "a"}}
-	if got := p.nameOf(reference.Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {
+	if got := p.nameOf(schema.Reference{Kind: "image", Name: "https://u:secret@host/a.img"}); got != "a" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -115,7 +115,7 @@ func TestAliasHidesNoNameOrID(t *testing.T) {
 	p.refer("image", &argonv1.Meta{Id: "A", Name: "debian"}, "debian")
 	p.refer("image", &argonv1.Meta{Id: "B", Name: "other"}, "other", "debian", "A")
 	for _, key := range []string{"debian", "A"} {
-		if got := p.nameOf(reference.Reference{Kind: "image", Name: key}); got != "debian" {
+		if got := p.nameOf(schema.Reference{Kind: "image", Name: key}); got != "debian" {
 			t.Errorf("%s refers to %s, want debian", key, got)
 		}
 	}

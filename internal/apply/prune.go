@@ -5,14 +5,11 @@ import (
 	"fmt"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
-	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // removalScope selects the resources that a request removes.
@@ -47,9 +44,11 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
 		req.Revision = removal.GetRevision()
 	}
+	kind := schema.Kind(kindNamed(target.Kind).resource)
 	_, err = mutate(ctx, c, c.Resources.DeleteResource, &argonv1.DeleteResourceRequest{
-		Kind: kindNamed(target.Kind).resource, Name: target.Name, Revision: req.GetRevision(), Force: req.GetForce(),
-		AcceptedLosses: req.GetAcceptedLosses(), KeepVolumes: req.GetKeepData() && target.Kind == catalog.KindMachine,
+		Kind: kind.GetName(), Name: target.Name, Revision: req.GetRevision(), Force: req.GetForce(),
+		AcceptedLosses: req.GetAcceptedLosses(),
+		KeepVolumes:    req.GetKeepData() && slices.Contains(kind.GetDeleteOptions(), "keep_volumes"),
 	})
 	return &argonv1.PruneResponse{}, err
 }
@@ -85,29 +84,6 @@ func (p *State) planPrune(desired []*Document, scope removalScope) (removals []*
 	return removals, warnings, nil
 }
 
-// dependentsFirst returns the names of the resources of a kind. An app precedes the apps that it
-// depends on, so that it can still reach them while it shuts down.
-func (p *State) dependentsFirst(kind string) (names []string) {
-	seen := map[string]bool{}
-	var visit func(name string)
-	visit = func(name string) {
-		if seen[name] {
-			return
-		}
-		seen[name] = true
-		app, _ := p.resources[object(kind, name)].(*argonv1.App)
-		for _, d := range app.GetSpec().GetDependsOn() {
-			visit(d.GetApp())
-		}
-		names = append(names, name)
-	}
-	for _, name := range slices.Backward(p.namesOf(kind)) {
-		visit(name)
-	}
-	slices.Reverse(names)
-	return names
-}
-
 // pruner decides for one resource at a time whether it may be pruned.
 type pruner struct {
 	removalScope
@@ -129,7 +105,7 @@ func newPruner(state *State, desired []*Document, scope removalScope) pruner {
 			p.deleted[d.Object] = true
 			continue
 		}
-		reference.Rename(d.Request, state.nameOf)
+		schema.RewriteReferences(d.Request, state.nameOf)
 		p.declared[d.Object], replaced[d.Object] = true, d.directives.Replace
 		p.users = append(p.users, newUser(d.Object, d.Request))
 	}
@@ -185,11 +161,11 @@ func (p pruner) exemption(key resource.Object) string {
 	switch label := p.inheritedLabel(key); {
 	case label != "":
 		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
-	case p.keepData && (key.Kind == catalog.KindVolume || key.Kind == catalog.KindShare):
+	case p.keepData && kindNamed(key.Kind).GetHoldsData():
 		return "it holds data"
 	case p.state.usedElsewhere[key]:
 		return "another project uses it"
-	case kindNamed(key.Kind).kept:
+	case kindNamed(key.Kind).GetNeverPruned():
 		return fmt.Sprintf("a %s must be removed individually", key.Kind)
 	}
 	return ""
@@ -236,13 +212,6 @@ func (p pruner) check(r *argonv1.PruneStep) error {
 	return nil
 }
 
-// ownerOf returns the name of the machine that owns a volume, or "" if there is none. Removing that
-// machine also destroys the volume.
-func (p *State) ownerOf(volume string) string {
-	v, _ := p.resources[object(catalog.KindVolume, volume)].(*argonv1.Volume)
-	return p.names[object(catalog.KindMachine, v.GetStatus().GetOwnerMachineId())]
-}
-
 func (p pruner) removal(key resource.Object) *argonv1.PruneStep {
 	r := &argonv1.PruneStep{
 		Resource: &argonv1.ResourceRef{Kind: key.Kind, Name: key.Name}, Revision: p.state.meta[key].GetRevision(),
@@ -263,30 +232,6 @@ type user struct {
 	uses map[resource.Object]bool
 	// mounts holds the volume mounts, whose names may contain an instance placeholder.
 	mounts []*argonv1.AppVolume
-}
-
-func newUser(key resource.Object, request proto.Message) user {
-	u := user{key: key, uses: map[resource.Object]bool{}}
-	for _, r := range reference.All(request) {
-		u.uses[object(r.Kind, r.Name)] = true
-		if r.Kind == catalog.KindMachine { // it may be an instance of an app, or the file server of a share
-			u.uses[object(catalog.KindShare, r.Name)] = true
-			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
-		}
-	}
-	switch r := request.(type) {
-	case *argonv1.Machine:
-		u.mounts = r.GetSpec().GetVolumes()
-		for _, name := range r.GetStatus().GetVolumeNames() {
-			u.uses[object(catalog.KindVolume, name)] = true
-		}
-	case *argonv1.Share:
-		u.mounts = []*argonv1.AppVolume{{Name: sharerecord.VolumeName(key.Name)}, {Name: sharerecord.RecoveryVolumeName(key.Name)}}
-	case *argonv1.App:
-		u.mounts = r.GetSpec().GetVolumes()
-		u.uses[object(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
-	}
-	return u
 }
 
 // needs reports whether the document or resource u depends on anything that removal r would

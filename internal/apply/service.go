@@ -13,13 +13,11 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
-	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	resourcekinds "github.com/argon-cluster/argon/internal/resource/kinds"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
@@ -179,48 +177,8 @@ func (p *State) describe(s Step) *argonv1.ApplyStep {
 // deferred reports whether a step must run after the other steps. Such a step may refer to machines
 // or app instances that the other steps create.
 func (s Step) deferred() bool {
-	isMachine := func(r reference.Reference) bool { return r.Kind == catalog.KindMachine }
-	return slices.ContainsFunc(reference.All(s.desired), isMachine)
-}
-
-// imageOf returns the image that a step needs, or nil.
-func (p *State) imageOf(s Step) *argonv1.StepImage {
-	var source, format string
-	kind := catalog.KindImage
-	switch as := s.desired.(type) {
-	case *argonv1.App:
-		if of := as.GetSpec().GetTemplate().GetContainer(); !of.GetBus() {
-			source, format, kind = of.GetImageId(), string(image.App), reference.AppImage
-		}
-	case *argonv1.Machine:
-		switch of := as.GetSpec().GetContainer(); {
-		case len(s.changes) > 0: // the disk already exists
-		case of != nil:
-			source, format = cmp.Or(of.GetImageId(), as.GetSpec().GetImage()), string(image.AppDisk)
-		default:
-			source = as.GetSpec().GetImage()
-		}
-	}
-	if source == "" {
-		return nil
-	}
-	return &argonv1.StepImage{
-		Source: source, Format: format, Name: p.names[object(kind, fetch.Redact(source))], Manifest: s.file.GetName(),
-		Pull: s.pull,
-	}
-}
-
-// setImage makes a step use the named image.
-func (s Step) setImage(name string) {
-	switch as := s.desired.(type) {
-	case *argonv1.App:
-		as.Spec.Template.Container.ImageId = name
-	case *argonv1.Machine:
-		as.Spec.Image = name
-		if of := as.GetSpec().GetContainer(); of != nil {
-			of.ImageId = ""
-		}
-	}
+	isMachine := func(r schema.Reference) bool { return r.Kind == catalog.KindMachine }
+	return slices.ContainsFunc(schema.References(s.desired), isMachine)
 }
 
 // Apply runs the approved steps, or all necessary steps if the request lists none.
@@ -267,13 +225,13 @@ func (p *State) pin(ctx context.Context, s Step) context.Context {
 }
 
 // approvedSteps recomputes the steps that the client has approved, from their documents. It copies
-// the revisions and images from the approved steps to the recomputed ones. If no steps were
+// the order, the revisions and the images from the approved steps to the recomputed ones. If no steps were
 // approved, it computes steps for all documents.
 func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep) ([]Step, error) {
-	byKey := map[resource.Object]*argonv1.ApplyStep{}
-	for _, a := range approved {
+	byKey, position := map[resource.Object]*argonv1.ApplyStep{}, map[resource.Object]int{}
+	for i, a := range approved {
 		r := a.GetResource()
-		byKey[keyOf(r)] = a
+		byKey[keyOf(r)], position[keyOf(r)] = a, i
 		switch exists := p.resources[keyOf(r)] != nil; {
 		case exists && a.GetRevision() == 0:
 			return nil, resource.AlreadyExists(r.GetKind(), r.GetName())
@@ -285,6 +243,9 @@ func (p *State) approvedSteps(desired []*Document, approved []*argonv1.ApplyStep
 	if len(selected) < len(byKey) {
 		return nil, resource.Invalidf("an approved plan step refers to a resource that is not in the files being applied")
 	}
+	slices.SortStableFunc(selected, func(a, b *Document) int {
+		return cmp.Or(a.rank()-b.rank(), position[a.Object]-position[b.Object])
+	})
 	steps, err := p.plan(selected, desired)
 	if err != nil {
 		return nil, invalid(err)

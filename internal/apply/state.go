@@ -3,7 +3,6 @@ package apply
 import (
 	"cmp"
 	"context"
-	"slices"
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -12,8 +11,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/reference"
-	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // This file reads the cluster's current resources for comparison with documents.
@@ -134,47 +131,13 @@ func (p *State) addReferenced(st *catalog.State) {
 	for _, i := range resource.SortByName(st.Images.InProject()) {
 		kind, words := catalog.KindImage, []string{i.GetMeta().GetName()}
 		if i.GetSourceFormat() == string(image.App) {
-			kind = reference.AppImage
+			kind = appImage
 		}
 		if kind == catalog.KindImage || strings.Contains(i.GetSource(), "://") { // See resolveImages for tags and archives.
 			words = append(words, fetch.Redact(i.GetSource()))
 		}
 		p.refer(kind, i.GetMeta(), words...)
 	}
-}
-
-func (p *State) findImpliedVolumes() {
-	for key, r := range p.resources {
-		switch r := r.(type) {
-		case *argonv1.Share:
-			p.implied[r.GetStatus().GetVolume()] = true
-		case *argonv1.Machine:
-			for _, name := range r.GetStatus().GetVolumeNames() {
-				mounted := appplan.IndexOfVolume(r.GetSpec().GetVolumes(), &argonv1.AppVolume{Name: name}) >= 0
-				p.implied[name] = p.ownerOf(name) == key.Name && !mounted && !slices.Contains(r.GetSpec().GetVolumeIds(), name)
-			}
-		}
-	}
-}
-
-// isRunning reports whether a resource is a workload that cannot be removed without force.
-func (p *State) isRunning(key resource.Object) bool {
-	switch r := p.resources[key].(type) {
-	case *argonv1.Machine:
-		return !r.GetSpec().GetStopped() || r.GetStatus().GetAssignedServerId() != ""
-	case *argonv1.App:
-		return r.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !hasFinished(r)
-	}
-	return false
-}
-
-// isHalted reports whether an app is stopped, or is a job whose only run has failed.
-func isHalted(app *argonv1.App) bool {
-	return app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED || hasFinished(app) && app.GetStatus().GetFailed() > 0
-}
-
-func hasFinished(app *argonv1.App) bool {
-	return app.GetStatus().GetRunEnded() != nil && app.GetSpec().GetJob().GetSchedule() == ""
 }
 
 // checkRead returns an error if the state lacks a kind, so that its resources would seem not to exist.
@@ -186,6 +149,17 @@ func (p *State) checkRead(kind string) error {
 }
 
 // nameOf resolves a reference to the resource's name. An unknown reference is returned unchanged.
-func (p *State) nameOf(r reference.Reference) string {
-	return cmp.Or(p.names[object(r.Kind, fetch.Redact(r.Name))], r.Name) // an image's stored source has no credentials
+func (p *State) nameOf(r schema.Reference) string {
+	return cmp.Or(p.names[targetOf(r)], r.Name)
+}
+
+// appImage is the kind under which State lists container images. A reference to one may also name a file or a tag.
+const appImage = "app image"
+
+// targetOf returns the key of a reference in State.names.
+func targetOf(r schema.Reference) resource.Object {
+	if r.Kind == catalog.KindImage && r.ByID {
+		r.Kind = appImage
+	}
+	return object(r.Kind, fetch.Redact(r.Name)) // The stored source of an image has no credentials.
 }

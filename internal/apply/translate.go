@@ -1,7 +1,6 @@
 package apply
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -12,7 +11,6 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 )
 
@@ -169,7 +167,7 @@ func boolValue(v any, path string) (bool, error) {
 func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, error) {
 	for i := range d.Values().Len() {
 		name, word := string(d.Values().Get(i).Name()), schema.EnumWord(d.Values().Get(i))
-		if text == name || text == word || text == cmp.Or(unspecifiedWord(name), word) {
+		if text == name || text == word || i == 0 && text == "unspecified" {
 			return name, nil
 		}
 	}
@@ -179,23 +177,9 @@ func enumValue(text string, d protoreflect.EnumDescriptor, path string) (any, er
 // EnumWords returns the values of an enum as documents spell them.
 func EnumWords(d protoreflect.EnumDescriptor) (words []string) {
 	for i := range d.Values().Len() {
-		v := d.Values().Get(i)
-		if word := cmp.Or(unspecifiedWord(string(v.Name())), schema.EnumWord(v)); word != "unspecified" {
+		if word := schema.EnumWord(d.Values().Get(i)); word != "unspecified" {
 			words = append(words, word)
 		}
 	}
 	return words
-}
-
-// unspecifiedWord returns the CLI's word for the named zero value of an enum, or "" if the CLI has none.
-func unspecifiedWord(name string) string {
-	switch name {
-	case argonv1.Hypervisor_HYPERVISOR_UNSPECIFIED.String():
-		return "any"
-	case argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED.String(),
-		argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED.String(),
-		argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED.String():
-		return "auto"
-	}
-	return ""
 }

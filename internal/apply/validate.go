@@ -11,11 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -38,12 +35,13 @@ func (p *State) checkDocument(d *Document) error {
 }
 
 // dryRun validates the steps against the state that the earlier steps would leave. After a step whose effect it cannot
-// predict, it validates only the kinds that depend on no workload and no storage.
-func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) (err error) {
+// predict, it validates only the kinds that depend on no workload and no storage. It moves a step whose
+// resources are in use behind the other steps of its kind, which may release them.
+func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) error {
 	exact := true
-	for i := 0; i < len(steps) && err == nil; i++ {
+	for i := 0; i < len(steps); i++ {
 		s := steps[i]
-		if !exact && !kindNamed(s.Kind).clusterWide() && s.Kind != catalog.KindSecret {
+		if !exact && s.conflict == nil && !kindNamed(s.Kind).clusterWide() && s.Kind != catalog.KindSecret {
 			continue
 		}
 		if !resource.RightsOf(ctx, st).Permits(schema.Kind(schema.KindOf(s.desired)).GetWrite(), st.Project()) {
@@ -55,28 +53,41 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			s.setImage(needed.GetName())
 		case needed != nil && s.appSpec() != nil:
 			st = c.assumeImage(st, s.appSpec().GetTemplate().GetContainer())
-		case needed != nil, i > 0 && s.deferred(): // The controller has yet to create the instances of new apps.
+		case needed != nil, i > 0 && s.deferred() && s.conflict == nil: // The controller has yet to create the instances of new apps.
 			exact = false
 			continue
 		}
-		st, err = c.Resources.Preview(ctx, st, s.mutation())
-		exact = exact && s.Kind != catalog.KindStore // A store takes time to become usable.
+		switch next, err := c.Resources.Preview(ctx, st, s.mutation()); {
+		case err == nil:
+			st, exact = next, exact && s.Kind != catalog.KindStore // A store takes time to become usable.
+		case s.conflict == nil && isInUse(err):
+			steps[i].conflict = err
+			postpone(steps[i:])
+			i--
+		default:
+			return cmp.Or(firstConflict(steps[i:]), err) // The step may depend on one that was postponed.
+		}
 	}
-	return err
+	return nil
 }
 
-// assumeImage replaces an image that has yet to be imported with one that suits every app and server.
-func (c Service) assumeImage(st *catalog.State, of *argonv1.Container) *catalog.State {
-	i := &catalogv1.Image{
-		Meta: st.NewMeta(strings.ToLower(catalog.NewID())), SourceFormat: string(image.App),
-		Config: &argonv1.ImageConfig{Entrypoint: []string{"true"}, Health: &argonv1.HealthCheck{Command: []string{"true"}}},
+func isInUse(err error) bool {
+	failure, ok := errors.AsType[*resource.Error](err)
+	return ok && failure.Detail.GetReason() == resource.ReasonInUse
+}
+
+// postpone moves the first step behind the following steps of its kind.
+func postpone(steps []Step) {
+	for i := 1; i < len(steps) && steps[i].rank() == steps[i-1].rank(); i++ {
+		steps[i-1], steps[i] = steps[i], steps[i-1]
 	}
-	for number := range argonv1.Architecture_name {
-		i.Architectures = append(i.Architectures, argonv1.Architecture(number))
+}
+
+func firstConflict(steps []Step) (err error) {
+	for _, s := range steps {
+		err = cmp.Or(err, s.conflict)
 	}
-	of.ImageId = i.GetMeta().GetName()
-	next, _ := c.Env.Store.Txn().Create(i).Preview(st)
-	return next
+	return err
 }
 
 // ignoredFields warns of the creation-only fields in the documents of existing resources. It must follow State.plan,
@@ -90,7 +101,7 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 		var different, unknown []string
 		for _, f := range d.setFields(func(protoreflect.FieldDescriptor) bool { return true }) {
 			switch {
-			case !schema.IsCreateOnly(f) && !slices.Contains(kindNamed(d.Kind).createOnly, f.Path):
+			case !schema.IsCreateOnly(f) && !slices.Contains(kindNamed(d.Kind).GetCreateOnly(), f.Path):
 			case !f.IsSet(have):
 				unknown = append(unknown, f.JSONName())
 			case !includes(have, d.Request, f.Path):

@@ -43,6 +43,8 @@ type descriptor[T Record] struct {
 	// returns a record's links, which are its secondary index keys.
 	records func(*State) *Records[T]
 	linksOf func(T) []string
+	// indexKeys adds the record's references to linksOf. They never decide which servers receive the record.
+	indexKeys func(T) []string
 
 	// transactional is set if records can be written in a Txn.
 	transactional bool
@@ -100,7 +102,7 @@ func (t descriptor[T]) withPlaceholder(placeholder func(*argonv1.Meta) T) descri
 func (t descriptor[T]) in(records func(*State) *Records[T], linksOf func(T) []string) descriptor[T] {
 	t.records = records
 	if linksOf != nil {
-		t.linksOf = func(r T) []string { return appendReferenceLinks(linksOf(r), r) }
+		t.linksOf, t.indexKeys = linksOf, withReferences(linksOf)
 	}
 	return t
 }
@@ -294,7 +296,7 @@ func (t descriptor[T]) putPlaceholder(st *State, meta *argonv1.Meta) {
 
 func (t descriptor[T]) initRecords(st, from *State) {
 	if from == nil {
-		*t.records(st) = Records[T]{linksOf: t.linksOf}
+		*t.records(st) = Records[T]{linksOf: t.indexKeys}
 		return
 	}
 	*t.records(st) = cloneRecords(t.records(from))
@@ -305,7 +307,7 @@ func (t descriptor[T]) initRecords(st, from *State) {
 
 func (t descriptor[T]) relink(st *State) {
 	if r := t.records(st); t.linksOf != nil {
-		r.linksOf = t.linksOf
+		r.linksOf = t.indexKeys
 		relink(r)
 	}
 }

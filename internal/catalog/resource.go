@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"sync"
 
 	"google.golang.org/protobuf/proto"
 
@@ -155,14 +156,17 @@ func toReferenced(project string, ref schema.Reference) string {
 	return "reference/" + ref.Kind + "/" + scopeOf(ref.Kind, project) + "/" + ref.Name
 }
 
-// appendReferenceLinks adds the index keys of the references that the schema declares.
-func appendReferenceLinks(links []string, r Record) []string {
-	for _, ref := range schema.References(r) {
-		if !ref.ByKind() {
-			links = append(links, toReferenced(r.(schema.Object).GetMeta().GetProject(), ref))
+// withReferences adds the index keys of the references that the schema declares to those that linksOf returns.
+func withReferences[T Record](linksOf func(T) []string) func(T) []string {
+	var none T
+	referencesOf := sync.OnceValue(func() func(proto.Message) []schema.Reference { return schema.IndexedReferences(none) })
+	return func(r T) []string {
+		links := linksOf(r)
+		for _, ref := range referencesOf()(r) {
+			links = append(links, toReferenced(any(r).(schema.Object).GetMeta().GetProject(), ref))
 		}
+		return links
 	}
-	return links
 }
 
 // CreateUnchecked is like Create, but accepts any spec. Only the write path may call it.

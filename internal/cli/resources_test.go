@@ -417,3 +417,14 @@ func TestCloneShowsItsCD(t *testing.T) {
 	a.expect("", "machine clone m twin --stopped --no-wait", 0, "")
 	a.expect("", "get machine twin -o yaml", 0, "cd: cd")
 }
+
+func TestApplyMovesDiskInAnyOrder(t *testing.T) {
+	const machines = `{kind: machine, name: a, image: debian, stopped: true, volumeIds: [%s]}
+---
+{kind: machine, name: b, image: debian, stopped: true, volumeIds: [%s]}`
+	a := newApplyTester(t)
+	a.expect(fmt.Sprintf(machines, "", "data"), "apply -f - --no-wait", 0, "")
+	a.expect(fmt.Sprintf(machines, "data", ""), "apply -f - --no-wait", 0, "")
+	a.expect("", "get machine a -o yaml", 0, "- data")
+	a.expect(fmt.Sprintf(machines, "data", "data"), "apply -f - --dry-run", 1, "machine a")
+}

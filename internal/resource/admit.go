@@ -66,11 +66,9 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		if err := admitUUID(next, txn, w); err != nil {
 			return err
 		}
-		if err := admitDevices(st, txn, project, w, admin); err != nil {
-			return err
-		}
 		if !admin {
-			if err := checkHostAccess(st, project, w); err != nil {
+			devices := CheckDevicePools(st, project.GetMeta().GetName(), tenancy.SpecOf(w.Old), tenancy.SpecOf(w.New))
+			if err := cmp.Or(devices, checkHostAccess(st, project, w)); err != nil {
 				return err
 			}
 			if err := tenancy.CheckRecordSize(w); err != nil {
@@ -228,24 +226,16 @@ func errNotGranted(is Object, need tenancy.Need, project *catalogv1.Project) err
 		Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, name, record.FormatEnum(need.Feature)))
 }
 
-// admitDevices rejects new devices from pools that do not exist or are not granted to the project.
-// A machine keeps the devices that a cluster admin gave it.
-func admitDevices(st *catalog.State, txn *catalog.Txn, project *catalogv1.Project, w catalog.Write, admin bool) error {
-	had := slices.Clone(tenancy.SpecOf(w.Old).GetDevicePools())
-	for _, name := range tenancy.SpecOf(w.New).GetDevicePools() {
+// CheckDevicePools rejects new devices from pools that are not granted to the project. The error does not reveal whether
+// a pool exists (A2). A machine keeps the devices that a cluster admin gave it.
+func CheckDevicePools(st *catalog.State, project string, old, next *argonv1.MachineSpec) error {
+	had := slices.Clone(old.GetDevicePools())
+	for _, name := range next.GetDevicePools() {
 		if i := slices.Index(had, name); i >= 0 {
 			had = slices.Delete(had, i, i+1)
-			continue
+		} else if !slices.Contains(placement.DevicePool(st, name).GetSpec().GetProjects(), project) {
+			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s", name, project)
 		}
-		pool := placement.DevicePool(st, name)
-		switch {
-		case !admin && !slices.Contains(pool.GetSpec().GetProjects(), project.GetMeta().GetName()):
-			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s",
-				name, project.GetMeta().GetName())
-		case pool == nil:
-			return NotFound(catalog.KindDevicePool, name)
-		}
-		txn.Touch(proto.CloneOf(pool)) // This conflicts with a concurrent removal of the pool or the grant.
 	}
 	return nil
 }

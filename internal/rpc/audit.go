@@ -182,7 +182,11 @@ func describeResult(r schema.Object) string {
 	is := r.GetMeta() // The generation shows whether a secret has changed.
 	meta := &argonv1.Meta{DeletionProtection: is.GetDeletionProtection(), Generation: is.GetGeneration()}
 	settings := schema.Fill(schema.New(schema.KindOf(r)), meta, schema.Spec(r))
-	return fmt.Sprintf("now %.2000s", compactJSON(redact.Message(settings)))
+	text := fmt.Sprintf("now %.2000s", compactJSON(redact.Message(settings)))
+	if len(is.GetLabels()) > 0 { // Firewall rules select by label. The limit is separate, so that labels cannot hide a spec.
+		text += fmt.Sprintf(" %.500s", compactJSON(&argonv1.Meta{Labels: is.GetLabels()}))
+	}
+	return text
 }
 
 func compactJSON(m proto.Message) string {

@@ -442,3 +442,22 @@ func TestResumeRestoresLimitsAndUUID(t *testing.T) {
 		t.Errorf("got the spec %v, %v; want that of the checkpoint", s, err)
 	}
 }
+
+func TestCloneOfCheckpointKeepsBootURL(t *testing.T) {
+	const url = "http://192.0.2.1/boot.ipxe"
+	w := checkpointed(t)
+	w.machine(func(m *catalogv1.Machine) { m.Spec.BootUrl = url })
+	res, err := call(t, w.machines.CloneMachine, &argonv1.CloneMachineRequest{Name: "web", Clone: "b", Checkpoint: "then"})
+	if got := res.GetMachine().GetSpec().GetBootUrl(); got != url {
+		t.Errorf("got %q, %v; want %q", got, err, url)
+	}
+}
+
+func TestResumeDropsUnreachableShare(t *testing.T) {
+	w := checkpointed(t)
+	w.machine(func(m *catalogv1.Machine) { m.Spec.Shares = []*argonv1.ShareMount{{Name: "files"}} })
+	res, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
+	if got := res.GetMachine().GetSpec().GetShares(); err != nil || len(got) > 0 {
+		t.Errorf("got %v, %v; want no shares", got, err)
+	}
+}

@@ -57,3 +57,12 @@ func TestInvalidSchedulingSettings(t *testing.T) {
 		w.root.fails(want, "CreateResource", "{%s}", resourceField("device-pool", `"name": "p"`, "{"+spec+"}"))
 	}
 }
+
+func TestErrorsDoNotRevealDevicePools(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "shop")
+	w.root.create("device-pool", "hidden", `{"pciIds": ["10de:2204"]}`)
+	for _, pool := range []string{"hidden", "missing"} {
+		editor.fails("has not granted", "CreateMachine", `{"name": "a", "spec": {"devicePools": [%q]}}`, pool)
+	}
+}

@@ -993,12 +993,12 @@ var File_argon_v1_access_proto protoreflect.FileDescriptor
 
 const file_argon_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa4\x01\n" +
+	"\x15argon/v1/access.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x01\n" +
 	"\aProject\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.ProjectSpecR\x04spec\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.ProjectStatusR\x06status:\x19\x92\xb5\x18\x15\n" +
-	"\aproject\x12\x048\x04@\x01\x1a\x048\x02@\x04\"\x93\x01\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.ProjectStatusR\x06status:\x1d\x92\xb5\x18\x19\n" +
+	"\aproject\x12\x048\x04@\x01\x1a\x048\x02@\x042\x02\x18\x01\"\x93\x01\n" +
 	"\rProjectStatus\x12#\n" +
 	"\x04used\x18\x01 \x01(\v2\x0f.argon.v1.QuotaR\x04used\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x123\n" +
@@ -1013,12 +1013,12 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"hostAccess\x120\n" +
 	"\vnetwork_ids\x18\x04 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\anetwork\x18\x01R\n" +
-	"networkIds\"\xbd\x01\n" +
+	"networkIds\"\xc3\x01\n" +
 	"\x05Quota\x12\x17\n" +
 	"\x04cpus\x18\x01 \x01(\x04H\x00R\x04cpus\x88\x01\x01\x12&\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04H\x01R\vmemoryBytes\x88\x01\x01\x12(\n" +
 	"\rstorage_bytes\x18\x03 \x01(\x04H\x02R\fstorageBytes\x88\x01\x01\x12\x15\n" +
-	"\x03ips\x18\x04 \x01(\x04H\x03R\x03ips\x88\x01\x01B\a\n" +
+	"\x03ips\x18\x04 \x01(\x04H\x03R\x03ips\x88\x01\x01:\x04\xe8\xb5\x18\x01B\a\n" +
 	"\x05_cpusB\x0f\n" +
 	"\r_memory_bytesB\x10\n" +
 	"\x0e_storage_bytesB\x06\n" +
@@ -1027,12 +1027,12 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x01 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x12)\n" +
 	"\aproject\x18\x02 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\aproject\x10\x01R\aproject\x12\x18\n" +
-	"\acluster\x18\x03 \x01(\bR\acluster\"\x98\x01\n" +
+	"\acluster\x18\x03 \x01(\bR\acluster\"\x9c\x01\n" +
 	"\x04User\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.argon.v1.UserSpecR\x04spec\x12,\n" +
-	"\x06status\x18\x03 \x01(\v2\x14.argon.v1.UserStatusR\x06status:\x16\x92\xb5\x18\x12\n" +
-	"\x04user\x12\x048\x02@\x04\x1a\x048\x02@\x04\"\xf8\x01\n" +
+	"\x06status\x18\x03 \x01(\v2\x14.argon.v1.UserStatusR\x06status:\x1a\x92\xb5\x18\x16\n" +
+	"\x04user\x12\x048\x02@\x04\x1a\x048\x02@\x042\x02\x18\x01\"\xf8\x01\n" +
 	"\n" +
 	"UserStatus\x12!\n" +
 	"\fhas_password\x18\x01 \x01(\bR\vhasPassword\x12!\n" +

@@ -1369,11 +1369,11 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\fbackup_hooks\x18! \x01(\v2\x15.argon.v1.BackupHooksR\vbackupHooks\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x81\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x87\x01\n" +
 	"\vBackupHooks\x12\x16\n" +
 	"\x06before\x18\x01 \x03(\tR\x06before\x12\x14\n" +
 	"\x05after\x18\x02 \x03(\tR\x05after\x12D\n" +
-	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationB\x0f\xbaH\f\xaa\x01\t\"\x03\b\x90\x1c2\x02\b\x01R\atimeout\"z\n" +
+	"\atimeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationB\x0f\xbaH\f\xaa\x01\t\"\x03\b\x90\x1c2\x02\b\x01R\atimeout:\x04\xe8\xb5\x18\x01\"z\n" +
 	"\rAppDependency\x12\x10\n" +
 	"\x03app\x18\x01 \x01(\tR\x03app\x12;\n" +
 	"\tcondition\x18\x02 \x01(\x0e2\x1d.argon.v1.DependencyConditionR\tcondition\x12\x1a\n" +
@@ -1394,18 +1394,18 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x05 \x01(\bR\n" +
-	"unverified*f\n" +
-	"\vUpdateOrder\x12\x1c\n" +
-	"\x18UPDATE_ORDER_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"unverified*p\n" +
+	"\vUpdateOrder\x12&\n" +
+	"\x18UPDATE_ORDER_UNSPECIFIED\x10\x00\x1a\b\xf2\xb5\x18\x04auto\x12\x1c\n" +
 	"\x18UPDATE_ORDER_START_FIRST\x10\x01\x12\x1b\n" +
 	"\x17UPDATE_ORDER_STOP_FIRST\x10\x02*\xa3\x01\n" +
 	"\x13DependencyCondition\x12$\n" +
 	" DEPENDENCY_CONDITION_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x1cDEPENDENCY_CONDITION_STARTED\x10\x01\x12 \n" +
 	"\x1cDEPENDENCY_CONDITION_HEALTHY\x10\x02\x12\"\n" +
-	"\x1eDEPENDENCY_CONDITION_COMPLETED\x10\x03*q\n" +
-	"\x0fOnUpdateFailure\x12!\n" +
-	"\x1dON_UPDATE_FAILURE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1eDEPENDENCY_CONDITION_COMPLETED\x10\x03*{\n" +
+	"\x0fOnUpdateFailure\x12+\n" +
+	"\x1dON_UPDATE_FAILURE_UNSPECIFIED\x10\x00\x1a\b\xf2\xb5\x18\x04auto\x12\x1e\n" +
 	"\x1aON_UPDATE_FAILURE_ROLLBACK\x10\x01\x12\x1b\n" +
 	"\x17ON_UPDATE_FAILURE_PAUSE\x10\x02B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 

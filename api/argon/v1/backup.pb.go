@@ -1812,19 +1812,19 @@ var File_argon_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb9\x01\n" +
+	"\x15argon/v1/backup.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbd\x01\n" +
 	"\fBackupTarget\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x124\n" +
-	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupTargetStatusR\x06status:\x1f\x92\xb5\x18\x1b\n" +
-	"\rbackup-target\x12\x048\x01@\x01\x1a\x048\x02@\x04\"\xc3\x01\n" +
+	"\x06status\x18\x03 \x01(\v2\x1c.argon.v1.BackupTargetStatusR\x06status:#\x92\xb5\x18\x1f\n" +
+	"\rbackup-target\x12\x048\x01@\x01\x1a\x048\x02@\x042\x02\x18\x01\"\xc3\x01\n" +
 	"\x12BackupTargetStatus\x12'\n" +
 	"\x0fkey_fingerprint\x18\x01 \x01(\tR\x0ekeyFingerprint\x12,\n" +
 	"\x12damaged_backup_ids\x18\x02 \x03(\tR\x10damagedBackupIds\x12!\n" +
 	"\fstored_bytes\x18\x03 \x01(\x04R\vstoredBytes\x123\n" +
 	"\n" +
 	"conditions\x18\x04 \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditions\"\xef\x05\n" +
+	"conditions\"\xfd\x05\n" +
 	"\x10BackupTargetSpec\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x16\n" +
@@ -1842,10 +1842,10 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	" \x01(\x04R\x0ebytesPerSecond\x12+\n" +
 	"\bmax_jobs\x18\v \x01(\rB\x10\xbaH\x04*\x02\x18@\xa0\xb5\x18\x01ڵ\x18\x014R\amaxJobs\x12=\n" +
 	"\x0fverify_schedule\x18\f \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 12 * * 0'R\x0everifySchedule\x12;\n" +
-	"\x0eprune_schedule\x18\r \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 10 * * *'R\rpruneSchedule\x12%\n" +
-	"\vcredentials\x18\x0e \x01(\tB\x03\x80\x01\x01R\vcredentials\x12>\n" +
-	"\x12credentials_secret\x18\x0f \x01(\tB\x0f\xba\xb5\x18\vcredentialsR\x11credentialsSecret\x12&\n" +
-	"\frecovery_key\x18\x10 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\x12@\n" +
+	"\x0eprune_schedule\x18\r \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 10 * * *'R\rpruneSchedule\x12+\n" +
+	"\vcredentials\x18\x0e \x01(\tB\t\x8a\xb6\x18\x02 \x01\x80\x01\x01R\vcredentials\x12>\n" +
+	"\x12credentials_secret\x18\x0f \x01(\tB\x0f\xba\xb5\x18\vcredentialsR\x11credentialsSecret\x12.\n" +
+	"\frecovery_key\x18\x10 \x01(\tB\v\x8a\xb6\x18\x04\b\x03 \x01\x80\x01\x01R\vrecoveryKey\x12@\n" +
 	"\x13recovery_key_secret\x18\x11 \x01(\tB\x10\xba\xb5\x18\frecovery_keyR\x11recoveryKeySecret\x12 \n" +
 	"\bexisting\x18\x12 \x01(\bB\x04\xb0\xb5\x18\x01R\bexisting\"\xb9\x01\n" +
 	"\fBackupPolicy\x12\"\n" +
@@ -1877,14 +1877,14 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x06paused\x18\t \x01(\bR\x06paused\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa3\x01\n" +
 	"\x0fBackupRetention\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\rR\x04last\x12\x16\n" +
 	"\x06hourly\x18\x02 \x01(\rR\x06hourly\x12\x14\n" +
 	"\x05daily\x18\x03 \x01(\rR\x05daily\x12\x16\n" +
 	"\x06weekly\x18\x04 \x01(\rR\x06weekly\x12\x18\n" +
 	"\amonthly\x18\x05 \x01(\rR\amonthly\x12\x16\n" +
-	"\x06yearly\x18\x06 \x01(\rR\x06yearly\"Q\n" +
+	"\x06yearly\x18\x06 \x01(\rR\x06yearly:\x04\xe8\xb5\x18\x01\"Q\n" +
 	"\rBackupSubject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

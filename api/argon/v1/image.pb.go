@@ -836,12 +836,12 @@ var File_argon_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x01\n" +
+	"\x14argon/v1/image.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x01\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ImageSpecR\x04spec\x12-\n" +
-	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ImageStatusR\x06status: \x92\xb5\x18\x1c\n" +
-	"\x05image\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aflatten\"6\n" +
+	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ImageStatusR\x06status:$\x92\xb5\x18 \n" +
+	"\x05image\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aflatten2\x02\b\x01\"6\n" +
 	"\tImageSpec\x12)\n" +
 	"\breplicas\x18\x01 \x01(\rB\r\xbaH\x06*\x04\x18\x03(\x01\xa0\xb5\x18\x01R\breplicas\"\xc1\x04\n" +
 	"\vImageStatus\x12\x1d\n" +
@@ -894,14 +894,14 @@ const file_argon_v1_image_proto_rawDesc = "" +
 	"\bwarnings\x18\v \x03(\tR\bwarnings\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
 	"\bRegistry\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12*\n" +
 	"\x04spec\x18\x02 \x01(\v2\x16.argon.v1.RegistrySpecR\x04spec\x120\n" +
-	"\x06status\x18\x03 \x01(\v2\x18.argon.v1.RegistryStatusR\x06status:\x1a\x92\xb5\x18\x16\n" +
-	"\bregistry\x12\x048\x01@\x01\x1a\x048\x01@\x03\"\xa0\x01\n" +
-	"\fRegistrySpec\x12\x1a\n" +
-	"\busername\x18\x01 \x01(\tR\busername\x12\x1f\n" +
+	"\x06status\x18\x03 \x01(\v2\x18.argon.v1.RegistryStatusR\x06status:\x1e\x92\xb5\x18\x1a\n" +
+	"\bregistry\x12\x048\x01@\x01\x1a\x048\x01@\x032\x02\x18\x01\"\xaa\x01\n" +
+	"\fRegistrySpec\x12$\n" +
+	"\busername\x18\x01 \x01(\tB\b\xbaH\x05r\x03(\x80\x02R\busername\x12\x1f\n" +
 	"\bpassword\x18\x02 \x01(\tB\x03\x80\x01\x01R\bpassword\x12\x15\n" +
 	"\x06ca_pem\x18\x03 \x01(\tR\x05caPem\x12\x1d\n" +
 	"\n" +

@@ -5248,12 +5248,12 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb6\x01\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x86\x02\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:+\x92\xb5\x18'\n" +
-	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes\"\xb0\r\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:{\x92\xb5\x18w\n" +
+	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\xb0\r\n" +
 	"\rMachineStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
@@ -5333,7 +5333,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"TaskResult\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12.\n" +
-	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xe6\x12\n" +
+	"\x04time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xec\x12\n" +
 	"\vMachineSpec\x12!\n" +
 	"\x04cpus\x18\x01 \x01(\rB\r\xbaH\x05*\x03\x18\xff\x01ڵ\x18\x011R\x04cpus\x12A\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04B\x1e\xbaH\n" +
@@ -5378,8 +5378,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06cpuset\x18\x1d \x01(\tB\f\xc0\xb5\x18\x01ȵ\x18\x01\xe0\xb5\x18\x06R\x06cpuset\x120\n" +
 	"\x0fhuge_page_bytes\x18\x1e \x01(\x04B\b\xc0\xb5\x18\x01ȵ\x18\x01R\rhugePageBytes\x12<\n" +
 	"\fdevice_pools\x18\x1f \x03(\tB\x19\x9a\xb5\x18\r\n" +
-	"\vdevice-pool\xc0\xb5\x18\x01ȵ\x18\x01R\vdevicePools\x12)\n" +
-	"\vsystem_uuid\x18  \x01(\tB\b\xc0\xb5\x18\x01ȵ\x18\x01R\n" +
+	"\vdevice-pool\xc0\xb5\x18\x01ȵ\x18\x01R\vdevicePools\x12/\n" +
+	"\vsystem_uuid\x18  \x01(\tB\x0e\xc0\xb5\x18\x01ȵ\x18\x01\x8a\xb6\x18\x02\b\x03R\n" +
 	"systemUuid\x12+\n" +
 	"\x05image\x182 \x01(\tB\x15\x9a\xb5\x18\t\n" +
 	"\x05image\x10\x03\xb0\xb5\x18\x01ȵ\x18\x01R\x05image\x12'\n" +
@@ -5401,19 +5401,19 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x06detach\x18= \x03(\tB\bȵ\x18\x01е\x18\x01R\x06detach\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x01\n" +
 	"\n" +
 	"DirectBoot\x12#\n" +
 	"\x06kernel\x18\x01 \x01(\tB\v\x9a\xb5\x18\a\n" +
 	"\x05imageR\x06kernel\x12#\n" +
 	"\x06initrd\x18\x02 \x01(\tB\v\x9a\xb5\x18\a\n" +
 	"\x05imageR\x06initrd\x12+\n" +
-	"\fcommand_line\x18\x03 \x01(\tB\b\xbaH\x05r\x03(\xff\aR\vcommandLine\"r\n" +
+	"\fcommand_line\x18\x03 \x01(\tB\b\xbaH\x05r\x03(\xff\aR\vcommandLine:\x04\xe8\xb5\x18\x01\"z\n" +
 	"\n" +
 	"ShareMount\x12\x1f\n" +
 	"\x04name\x18\x01 \x01(\tB\v\x9a\xb5\x18\a\n" +
-	"\x05shareR\x04name\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
+	"\x05shareR\x04name\x12\x1a\n" +
+	"\x04path\x18\x02 \x01(\tB\x06\x8a\xb6\x18\x02\b\x01R\x04path\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x12\n" +
 	"\x04seed\x18\x04 \x01(\bR\x04seed\">\n" +
 	"\vServerMount\x12\x1b\n" +
@@ -5427,7 +5427,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"ShareGrant\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x1b\n" +
-	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xa3\x06\n" +
+	"\tread_only\x18\x02 \x01(\bR\breadOnly\"\xc2\x06\n" +
 	"\x05Model\x12\x18\n" +
 	"\aprofile\x18\x01 \x01(\tR\aprofile\x12+\n" +
 	"\achipset\x18\x02 \x01(\x0e2\x11.argon.v1.ChipsetR\achipset\x12,\n" +
@@ -5442,15 +5442,15 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	" \x01(\x0e2\r.argon.v1.TpmR\x03tpm\x125\n" +
 	"\vsecure_boot\x18\v \x01(\x0e2\x14.argon.v1.SecureBootR\n" +
 	"secureBoot\x121\n" +
-	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\x12@\n" +
-	"\farchitecture\x18\r \x01(\x0e2\x16.argon.v1.ArchitectureB\x04\xa8\xb5\x18\x01R\farchitecture\x124\n" +
+	"\tiothreads\x18\f \x01(\x0e2\x13.argon.v1.IothreadsR\tiothreads\x12Y\n" +
+	"\farchitecture\x18\r \x01(\x0e2\x16.argon.v1.ArchitectureB\x1d\xa8\xb5\x18\x01\x8a\xb6\x18\x15\x12\x13ARCHITECTURE_X86_64R\farchitecture\x124\n" +
 	"\n" +
 	"hypervisor\x18\x0e \x01(\x0e2\x14.argon.v1.HypervisorR\n" +
 	"hypervisor\x12,\n" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV\"\xc6\f\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xcc\f\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5459,8 +5459,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\venvironment\x18\x04 \x03(\tR\venvironment\x12\x12\n" +
 	"\x04user\x18\x05 \x01(\tR\x04user\x12\x19\n" +
 	"\bwork_dir\x18\x06 \x01(\tR\aworkDir\x12\x1b\n" +
-	"\tread_only\x18\a \x01(\bR\breadOnly\x12'\n" +
-	"\x06mounts\x18\b \x03(\v2\x0f.argon.v1.MountR\x06mounts\x12-\n" +
+	"\tread_only\x18\a \x01(\bR\breadOnly\x12-\n" +
+	"\x06mounts\x18\b \x03(\v2\x0f.argon.v1.MountB\x04\xf8\xb5\x18\x01R\x06mounts\x12-\n" +
 	"\x06health\x18\t \x01(\v2\x15.argon.v1.HealthCheckR\x06health\x128\n" +
 	"\asecrets\x18\n" +
 	" \x03(\v2\x13.argon.v1.SecretRefB\t\xbaH\x06\x92\x01\x03\x10\x80\x02R\asecrets\x12#\n" +
@@ -5523,13 +5523,14 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"9\n" +
 	"\tHostEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xcf\x01\n" +
-	"\tSecretRef\x12 \n" +
-	"\x04name\x18\x01 \x01(\tB\f\x9a\xb5\x18\b\n" +
-	"\x06secretR\x04name\x12\x1a\n" +
-	"\bvariable\x18\x02 \x01(\tR\bvariable\x12\x18\n" +
-	"\x04path\x18\x03 \x01(\tB\x04\xa0\xb5\x18\x01R\x04path\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\rR\aversion\x12\x15\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xe5\x01\n" +
+	"\tSecretRef\x12$\n" +
+	"\x04name\x18\x01 \x01(\tB\x10\x9a\xb5\x18\b\n" +
+	"\x06secret\x80\xb6\x18\x01R\x04name\x12 \n" +
+	"\bvariable\x18\x02 \x01(\tB\x04\x80\xb6\x18\x01R\bvariable\x12\x1e\n" +
+	"\x04path\x18\x03 \x01(\tB\n" +
+	"\xa0\xb5\x18\x01\x8a\xb6\x18\x02\b\x01R\x04path\x12\x1e\n" +
+	"\aversion\x18\x04 \x01(\rB\x04\xf8\xb5\x18\x01R\aversion\x12\x15\n" +
 	"\x03uid\x18\n" +
 	" \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
 	"\x03gid\x18\v \x01(\rH\x01R\x03gid\x88\x01\x01\x12\x12\n" +
@@ -5557,7 +5558,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bdisabled\x18\t \x01(\bR\bdisabled\x12\x1d\n" +
 	"\n" +
 	"no_restart\x18\n" +
-	" \x01(\bR\tnoRestart\"\x88\x02\n" +
+	" \x01(\bR\tnoRestart\"\x8e\x02\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vcpu_percent\x18\x01 \x01(\rR\n" +
 	"cpuPercent\x12,\n" +
@@ -5568,20 +5569,22 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\xbaH\a\xd8\x01\x012\x02(\n" +
 	"R\bdiskIops\x12?\n" +
 	"\x15disk_bytes_per_second\x18\x04 \x01(\x04B\f\xbaH\t\xd8\x01\x012\x04(\x80\x80\x04R\x12diskBytesPerSecond\x12E\n" +
-	"\x18network_bytes_per_second\x18\x05 \x01(\x04B\f\xbaH\t\xd8\x01\x012\x04(\x80\x80\x04R\x15networkBytesPerSecond\"\xc5\x01\n" +
+	"\x18network_bytes_per_second\x18\x05 \x01(\x04B\f\xbaH\t\xd8\x01\x012\x04(\x80\x80\x04R\x15networkBytesPerSecond:\x04\xe8\xb5\x18\x01\"\xcd\x01\n" +
 	"\rPublishedPort\x12.\n" +
 	"\fcluster_port\x18\x01 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\vclusterPort\x12*\n" +
 	"\n" +
 	"guest_port\x18\x02 \x01(\rB\v\xbaH\b*\x06\x18\xff\xff\x03(\x01R\tguestPort\x12\x10\n" +
-	"\x03udp\x18\x03 \x01(\bR\x03udp\x12\x18\n" +
-	"\aaddress\x18\x04 \x01(\tR\aaddress\x12,\n" +
-	"\x12preserve_client_ip\x18\x05 \x01(\bR\x10preserveClientIp\"\xbe\x02\n" +
-	"\x10NetworkInterface\x12\x16\n" +
-	"\x03mac\x18\x01 \x01(\tB\x04\xa0\xb5\x18\x01R\x03mac\x120\n" +
+	"\x03udp\x18\x03 \x01(\bR\x03udp\x12 \n" +
+	"\aaddress\x18\x04 \x01(\tB\x06\x8a\xb6\x18\x02\b\x02R\aaddress\x12,\n" +
+	"\x12preserve_client_ip\x18\x05 \x01(\bR\x10preserveClientIp\"\xde\x02\n" +
+	"\x10NetworkInterface\x12\x1c\n" +
+	"\x03mac\x18\x01 \x01(\tB\n" +
+	"\xa0\xb5\x18\x01\x8a\xb6\x18\x02\b\x03R\x03mac\x12>\n" +
 	"\n" +
-	"network_id\x18\x02 \x01(\tB\x11\x9a\xb5\x18\r\n" +
-	"\anetwork\x10\x03\x18\x01R\tnetworkId\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\x12\x18\n" +
+	"network_id\x18\x02 \x01(\tB\x1f\x9a\xb5\x18\r\n" +
+	"\anetwork\x10\x03\x18\x01\x80\xb6\x18\x01\x8a\xb6\x18\x06\x12\x04userR\tnetworkId\x12(\n" +
+	"\taddresses\x18\x03 \x03(\tB\n" +
+	"\x8a\xb6\x18\x06\b\x02\x18\x01 \x01R\taddresses\x12\x18\n" +
 	"\aaliases\x18\x04 \x03(\tR\aaliases\x12\x1f\n" +
 	"\vallowed_ips\x18\x05 \x03(\tR\n" +
 	"allowedIps\x12!\n" +
@@ -5670,10 +5673,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12+\n" +
-	"\astorage\x18\x03 \x01(\v2\x11.argon.v1.StorageR\astorage\"\xa3\x02\n" +
-	"\tAppVolume\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1b\n" +
+	"\astorage\x18\x03 \x01(\v2\x11.argon.v1.StorageR\astorage\"\xb1\x02\n" +
+	"\tAppVolume\x12\x18\n" +
+	"\x04name\x18\x01 \x01(\tB\x04\x80\xb6\x18\x01R\x04name\x12\x1a\n" +
+	"\x04path\x18\x02 \x01(\tB\x06\x8a\xb6\x18\x02\b\x01R\x04path\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12\x1a\n" +
@@ -5703,10 +5706,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x13HYPER_V_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vHYPER_V_OFF\x10\x01\x12\x0e\n" +
 	"\n" +
-	"HYPER_V_ON\x10\x02*Q\n" +
+	"HYPER_V_ON\x10\x02*Z\n" +
 	"\n" +
-	"Hypervisor\x12\x1a\n" +
-	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"Hypervisor\x12#\n" +
+	"\x16HYPERVISOR_UNSPECIFIED\x10\x00\x1a\a\xf2\xb5\x18\x03any\x12\x13\n" +
 	"\x0fHYPERVISOR_QEMU\x10\x01\x12\x12\n" +
 	"\x0eHYPERVISOR_XEN\x10\x02*X\n" +
 	"\aXenMode\x12\x18\n" +
@@ -5785,9 +5788,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bFirmware\x12\x18\n" +
 	"\x14FIRMWARE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rFIRMWARE_BIOS\x10\x01\x12\x11\n" +
-	"\rFIRMWARE_UEFI\x10\x02*\x84\x01\n" +
-	"\x0eFailoverPolicy\x12\x1f\n" +
-	"\x1bFAILOVER_POLICY_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\rFIRMWARE_UEFI\x10\x02*\x8e\x01\n" +
+	"\x0eFailoverPolicy\x12)\n" +
+	"\x1bFAILOVER_POLICY_UNSPECIFIED\x10\x00\x1a\b\xf2\xb5\x18\x04auto\x12\x1b\n" +
 	"\x17FAILOVER_POLICY_RESTART\x10\x01\x12\x1a\n" +
 	"\x16FAILOVER_POLICY_RESUME\x10\x02\x12\x18\n" +
 	"\x14FAILOVER_POLICY_STAY\x10\x03*\x9b\x01\n" +

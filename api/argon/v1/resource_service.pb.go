@@ -28,26 +28,28 @@ const (
 // deletion protection in its meta. The status is output only.
 type Resource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
+	// A spec refers only to its own kind and to the kinds above it. Files are applied in this order.
+	//
 	// Types that are valid to be assigned to Kind:
 	//
-	//	*Resource_DevicePool
-	//	*Resource_BackupPolicy
-	//	*Resource_Group
 	//	*Resource_Network
+	//	*Resource_Project
+	//	*Resource_Group
+	//	*Resource_User
+	//	*Resource_DevicePool
+	//	*Resource_Registry
+	//	*Resource_Store
+	//	*Resource_Secret
+	//	*Resource_Image
+	//	*Resource_Volume
+	//	*Resource_Share
+	//	*Resource_Machine
+	//	*Resource_App
 	//	*Resource_FirewallRule
 	//	*Resource_FloatingIp
 	//	*Resource_Notifier
-	//	*Resource_Project
-	//	*Resource_User
 	//	*Resource_BackupTarget
-	//	*Resource_Secret
-	//	*Resource_Store
-	//	*Resource_Image
-	//	*Resource_Volume
-	//	*Resource_Machine
-	//	*Resource_App
-	//	*Resource_Share
-	//	*Resource_Registry
+	//	*Resource_BackupPolicy
 	Kind          isResource_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -90,19 +92,19 @@ func (x *Resource) GetKind() isResource_Kind {
 	return nil
 }
 
-func (x *Resource) GetDevicePool() *DevicePool {
+func (x *Resource) GetNetwork() *Network {
 	if x != nil {
-		if x, ok := x.Kind.(*Resource_DevicePool); ok {
-			return x.DevicePool
+		if x, ok := x.Kind.(*Resource_Network); ok {
+			return x.Network
 		}
 	}
 	return nil
 }
 
-func (x *Resource) GetBackupPolicy() *BackupPolicy {
+func (x *Resource) GetProject() *Project {
 	if x != nil {
-		if x, ok := x.Kind.(*Resource_BackupPolicy); ok {
-			return x.BackupPolicy
+		if x, ok := x.Kind.(*Resource_Project); ok {
+			return x.Project
 		}
 	}
 	return nil
@@ -117,10 +119,91 @@ func (x *Resource) GetGroup() *Group {
 	return nil
 }
 
-func (x *Resource) GetNetwork() *Network {
+func (x *Resource) GetUser() *User {
 	if x != nil {
-		if x, ok := x.Kind.(*Resource_Network); ok {
-			return x.Network
+		if x, ok := x.Kind.(*Resource_User); ok {
+			return x.User
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetDevicePool() *DevicePool {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_DevicePool); ok {
+			return x.DevicePool
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetRegistry() *Registry {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Registry); ok {
+			return x.Registry
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetStore() *Store {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Store); ok {
+			return x.Store
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetSecret() *Secret {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Secret); ok {
+			return x.Secret
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetImage() *Image {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Image); ok {
+			return x.Image
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetVolume() *Volume {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Volume); ok {
+			return x.Volume
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetShare() *Share {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Share); ok {
+			return x.Share
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetMachine() *Machine {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Machine); ok {
+			return x.Machine
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetApp() *App {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_App); ok {
+			return x.App
 		}
 	}
 	return nil
@@ -153,24 +236,6 @@ func (x *Resource) GetNotifier() *Notifier {
 	return nil
 }
 
-func (x *Resource) GetProject() *Project {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Project); ok {
-			return x.Project
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetUser() *User {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_User); ok {
-			return x.User
-		}
-	}
-	return nil
-}
-
 func (x *Resource) GetBackupTarget() *BackupTarget {
 	if x != nil {
 		if x, ok := x.Kind.(*Resource_BackupTarget); ok {
@@ -180,73 +245,10 @@ func (x *Resource) GetBackupTarget() *BackupTarget {
 	return nil
 }
 
-func (x *Resource) GetSecret() *Secret {
+func (x *Resource) GetBackupPolicy() *BackupPolicy {
 	if x != nil {
-		if x, ok := x.Kind.(*Resource_Secret); ok {
-			return x.Secret
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetStore() *Store {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Store); ok {
-			return x.Store
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetImage() *Image {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Image); ok {
-			return x.Image
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetVolume() *Volume {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Volume); ok {
-			return x.Volume
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetMachine() *Machine {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Machine); ok {
-			return x.Machine
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetApp() *App {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_App); ok {
-			return x.App
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetShare() *Share {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Share); ok {
-			return x.Share
-		}
-	}
-	return nil
-}
-
-func (x *Resource) GetRegistry() *Registry {
-	if x != nil {
-		if x, ok := x.Kind.(*Resource_Registry); ok {
-			return x.Registry
+		if x, ok := x.Kind.(*Resource_BackupPolicy); ok {
+			return x.BackupPolicy
 		}
 	}
 	return nil
@@ -256,20 +258,56 @@ type isResource_Kind interface {
 	isResource_Kind()
 }
 
-type Resource_DevicePool struct {
-	DevicePool *DevicePool `protobuf:"bytes,1,opt,name=device_pool,json=devicePool,proto3,oneof"`
+type Resource_Network struct {
+	Network *Network `protobuf:"bytes,4,opt,name=network,proto3,oneof"`
 }
 
-type Resource_BackupPolicy struct {
-	BackupPolicy *BackupPolicy `protobuf:"bytes,2,opt,name=backup_policy,json=backupPolicy,proto3,oneof"`
+type Resource_Project struct {
+	Project *Project `protobuf:"bytes,8,opt,name=project,proto3,oneof"`
 }
 
 type Resource_Group struct {
 	Group *Group `protobuf:"bytes,3,opt,name=group,proto3,oneof"`
 }
 
-type Resource_Network struct {
-	Network *Network `protobuf:"bytes,4,opt,name=network,proto3,oneof"`
+type Resource_User struct {
+	User *User `protobuf:"bytes,9,opt,name=user,proto3,oneof"`
+}
+
+type Resource_DevicePool struct {
+	DevicePool *DevicePool `protobuf:"bytes,1,opt,name=device_pool,json=devicePool,proto3,oneof"`
+}
+
+type Resource_Registry struct {
+	Registry *Registry `protobuf:"bytes,18,opt,name=registry,proto3,oneof"`
+}
+
+type Resource_Store struct {
+	Store *Store `protobuf:"bytes,12,opt,name=store,proto3,oneof"`
+}
+
+type Resource_Secret struct {
+	Secret *Secret `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
+}
+
+type Resource_Image struct {
+	Image *Image `protobuf:"bytes,13,opt,name=image,proto3,oneof"`
+}
+
+type Resource_Volume struct {
+	Volume *Volume `protobuf:"bytes,14,opt,name=volume,proto3,oneof"`
+}
+
+type Resource_Share struct {
+	Share *Share `protobuf:"bytes,17,opt,name=share,proto3,oneof"`
+}
+
+type Resource_Machine struct {
+	Machine *Machine `protobuf:"bytes,15,opt,name=machine,proto3,oneof"`
+}
+
+type Resource_App struct {
+	App *App `protobuf:"bytes,16,opt,name=app,proto3,oneof"`
 }
 
 type Resource_FirewallRule struct {
@@ -284,57 +322,39 @@ type Resource_Notifier struct {
 	Notifier *Notifier `protobuf:"bytes,7,opt,name=notifier,proto3,oneof"`
 }
 
-type Resource_Project struct {
-	Project *Project `protobuf:"bytes,8,opt,name=project,proto3,oneof"`
-}
-
-type Resource_User struct {
-	User *User `protobuf:"bytes,9,opt,name=user,proto3,oneof"`
-}
-
 type Resource_BackupTarget struct {
 	BackupTarget *BackupTarget `protobuf:"bytes,10,opt,name=backup_target,json=backupTarget,proto3,oneof"`
 }
 
-type Resource_Secret struct {
-	Secret *Secret `protobuf:"bytes,11,opt,name=secret,proto3,oneof"`
+type Resource_BackupPolicy struct {
+	BackupPolicy *BackupPolicy `protobuf:"bytes,2,opt,name=backup_policy,json=backupPolicy,proto3,oneof"`
 }
 
-type Resource_Store struct {
-	Store *Store `protobuf:"bytes,12,opt,name=store,proto3,oneof"`
-}
+func (*Resource_Network) isResource_Kind() {}
 
-type Resource_Image struct {
-	Image *Image `protobuf:"bytes,13,opt,name=image,proto3,oneof"`
-}
-
-type Resource_Volume struct {
-	Volume *Volume `protobuf:"bytes,14,opt,name=volume,proto3,oneof"`
-}
-
-type Resource_Machine struct {
-	Machine *Machine `protobuf:"bytes,15,opt,name=machine,proto3,oneof"`
-}
-
-type Resource_App struct {
-	App *App `protobuf:"bytes,16,opt,name=app,proto3,oneof"`
-}
-
-type Resource_Share struct {
-	Share *Share `protobuf:"bytes,17,opt,name=share,proto3,oneof"`
-}
-
-type Resource_Registry struct {
-	Registry *Registry `protobuf:"bytes,18,opt,name=registry,proto3,oneof"`
-}
-
-func (*Resource_DevicePool) isResource_Kind() {}
-
-func (*Resource_BackupPolicy) isResource_Kind() {}
+func (*Resource_Project) isResource_Kind() {}
 
 func (*Resource_Group) isResource_Kind() {}
 
-func (*Resource_Network) isResource_Kind() {}
+func (*Resource_User) isResource_Kind() {}
+
+func (*Resource_DevicePool) isResource_Kind() {}
+
+func (*Resource_Registry) isResource_Kind() {}
+
+func (*Resource_Store) isResource_Kind() {}
+
+func (*Resource_Secret) isResource_Kind() {}
+
+func (*Resource_Image) isResource_Kind() {}
+
+func (*Resource_Volume) isResource_Kind() {}
+
+func (*Resource_Share) isResource_Kind() {}
+
+func (*Resource_Machine) isResource_Kind() {}
+
+func (*Resource_App) isResource_Kind() {}
 
 func (*Resource_FirewallRule) isResource_Kind() {}
 
@@ -342,27 +362,9 @@ func (*Resource_FloatingIp) isResource_Kind() {}
 
 func (*Resource_Notifier) isResource_Kind() {}
 
-func (*Resource_Project) isResource_Kind() {}
-
-func (*Resource_User) isResource_Kind() {}
-
 func (*Resource_BackupTarget) isResource_Kind() {}
 
-func (*Resource_Secret) isResource_Kind() {}
-
-func (*Resource_Store) isResource_Kind() {}
-
-func (*Resource_Image) isResource_Kind() {}
-
-func (*Resource_Volume) isResource_Kind() {}
-
-func (*Resource_Machine) isResource_Kind() {}
-
-func (*Resource_App) isResource_Kind() {}
-
-func (*Resource_Share) isResource_Kind() {}
-
-func (*Resource_Registry) isResource_Kind() {}
+func (*Resource_BackupPolicy) isResource_Kind() {}
 
 type GetResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -853,7 +855,8 @@ type UpdateResourceRequest struct {
 	// resource since that revision.
 	Resource *Resource `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// The fields to replace, such as "spec", "spec.description", "meta.labels" or "meta.labels.KEY". If the
-	// mask is empty, the populated fields are replaced.
+	// mask is empty, the populated fields are replaced. The JSON form of a mask can name only keys that consist of
+	// lowercase letters, digits and dots. For other keys, replace "meta.labels" and pass the revision.
 	UpdateMask   *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	RequestId    string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	ValidateOnly bool                   `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
@@ -1189,28 +1192,28 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
 	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\xf7\x06\n" +
-	"\bResource\x127\n" +
+	"\bResource\x12-\n" +
+	"\anetwork\x18\x04 \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x12-\n" +
+	"\aproject\x18\b \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12'\n" +
+	"\x05group\x18\x03 \x01(\v2\x0f.argon.v1.GroupH\x00R\x05group\x12$\n" +
+	"\x04user\x18\t \x01(\v2\x0e.argon.v1.UserH\x00R\x04user\x127\n" +
 	"\vdevice_pool\x18\x01 \x01(\v2\x14.argon.v1.DevicePoolH\x00R\n" +
-	"devicePool\x12=\n" +
-	"\rbackup_policy\x18\x02 \x01(\v2\x16.argon.v1.BackupPolicyH\x00R\fbackupPolicy\x12'\n" +
-	"\x05group\x18\x03 \x01(\v2\x0f.argon.v1.GroupH\x00R\x05group\x12-\n" +
-	"\anetwork\x18\x04 \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x12=\n" +
+	"devicePool\x120\n" +
+	"\bregistry\x18\x12 \x01(\v2\x12.argon.v1.RegistryH\x00R\bregistry\x12'\n" +
+	"\x05store\x18\f \x01(\v2\x0f.argon.v1.StoreH\x00R\x05store\x12*\n" +
+	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12'\n" +
+	"\x05image\x18\r \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12*\n" +
+	"\x06volume\x18\x0e \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12'\n" +
+	"\x05share\x18\x11 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x12-\n" +
+	"\amachine\x18\x0f \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
+	"\x03app\x18\x10 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12=\n" +
 	"\rfirewall_rule\x18\x05 \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x127\n" +
 	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
 	"floatingIp\x120\n" +
-	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifier\x12-\n" +
-	"\aproject\x18\b \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12$\n" +
-	"\x04user\x18\t \x01(\v2\x0e.argon.v1.UserH\x00R\x04user\x12=\n" +
+	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifier\x12=\n" +
 	"\rbackup_target\x18\n" +
-	" \x01(\v2\x16.argon.v1.BackupTargetH\x00R\fbackupTarget\x12*\n" +
-	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12'\n" +
-	"\x05store\x18\f \x01(\v2\x0f.argon.v1.StoreH\x00R\x05store\x12'\n" +
-	"\x05image\x18\r \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12*\n" +
-	"\x06volume\x18\x0e \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12-\n" +
-	"\amachine\x18\x0f \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
-	"\x03app\x18\x10 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12'\n" +
-	"\x05share\x18\x11 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x120\n" +
-	"\bregistry\x18\x12 \x01(\v2\x12.argon.v1.RegistryH\x00R\bregistryB\x06\n" +
+	" \x01(\v2\x16.argon.v1.BackupTargetH\x00R\fbackupTarget\x12=\n" +
+	"\rbackup_policy\x18\x02 \x01(\v2\x16.argon.v1.BackupPolicyH\x00R\fbackupPolicyB\x06\n" +
 	"\x04kind\"<\n" +
 	"\x12GetResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -1340,45 +1343,45 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	nil,                            // 15: argon.v1.WatchResourcesRequest.SelectorEntry
 	nil,                            // 16: argon.v1.WatchResourcesRequest.FilterEntry
 	nil,                            // 17: argon.v1.UpdateResourceResponse.UpdatedAppsEntry
-	(*DevicePool)(nil),             // 18: argon.v1.DevicePool
-	(*BackupPolicy)(nil),           // 19: argon.v1.BackupPolicy
+	(*Network)(nil),                // 18: argon.v1.Network
+	(*Project)(nil),                // 19: argon.v1.Project
 	(*Group)(nil),                  // 20: argon.v1.Group
-	(*Network)(nil),                // 21: argon.v1.Network
-	(*FirewallRule)(nil),           // 22: argon.v1.FirewallRule
-	(*FloatingIP)(nil),             // 23: argon.v1.FloatingIP
-	(*Notifier)(nil),               // 24: argon.v1.Notifier
-	(*Project)(nil),                // 25: argon.v1.Project
-	(*User)(nil),                   // 26: argon.v1.User
-	(*BackupTarget)(nil),           // 27: argon.v1.BackupTarget
-	(*Secret)(nil),                 // 28: argon.v1.Secret
-	(*Store)(nil),                  // 29: argon.v1.Store
-	(*Image)(nil),                  // 30: argon.v1.Image
-	(*Volume)(nil),                 // 31: argon.v1.Volume
-	(*Machine)(nil),                // 32: argon.v1.Machine
-	(*App)(nil),                    // 33: argon.v1.App
-	(*Share)(nil),                  // 34: argon.v1.Share
-	(*Registry)(nil),               // 35: argon.v1.Registry
+	(*User)(nil),                   // 21: argon.v1.User
+	(*DevicePool)(nil),             // 22: argon.v1.DevicePool
+	(*Registry)(nil),               // 23: argon.v1.Registry
+	(*Store)(nil),                  // 24: argon.v1.Store
+	(*Secret)(nil),                 // 25: argon.v1.Secret
+	(*Image)(nil),                  // 26: argon.v1.Image
+	(*Volume)(nil),                 // 27: argon.v1.Volume
+	(*Share)(nil),                  // 28: argon.v1.Share
+	(*Machine)(nil),                // 29: argon.v1.Machine
+	(*App)(nil),                    // 30: argon.v1.App
+	(*FirewallRule)(nil),           // 31: argon.v1.FirewallRule
+	(*FloatingIP)(nil),             // 32: argon.v1.FloatingIP
+	(*Notifier)(nil),               // 33: argon.v1.Notifier
+	(*BackupTarget)(nil),           // 34: argon.v1.BackupTarget
+	(*BackupPolicy)(nil),           // 35: argon.v1.BackupPolicy
 	(*fieldmaskpb.FieldMask)(nil),  // 36: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
-	18, // 0: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
-	19, // 1: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	18, // 0: argon.v1.Resource.network:type_name -> argon.v1.Network
+	19, // 1: argon.v1.Resource.project:type_name -> argon.v1.Project
 	20, // 2: argon.v1.Resource.group:type_name -> argon.v1.Group
-	21, // 3: argon.v1.Resource.network:type_name -> argon.v1.Network
-	22, // 4: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
-	23, // 5: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
-	24, // 6: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
-	25, // 7: argon.v1.Resource.project:type_name -> argon.v1.Project
-	26, // 8: argon.v1.Resource.user:type_name -> argon.v1.User
-	27, // 9: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
-	28, // 10: argon.v1.Resource.secret:type_name -> argon.v1.Secret
-	29, // 11: argon.v1.Resource.store:type_name -> argon.v1.Store
-	30, // 12: argon.v1.Resource.image:type_name -> argon.v1.Image
-	31, // 13: argon.v1.Resource.volume:type_name -> argon.v1.Volume
-	32, // 14: argon.v1.Resource.machine:type_name -> argon.v1.Machine
-	33, // 15: argon.v1.Resource.app:type_name -> argon.v1.App
-	34, // 16: argon.v1.Resource.share:type_name -> argon.v1.Share
-	35, // 17: argon.v1.Resource.registry:type_name -> argon.v1.Registry
+	21, // 3: argon.v1.Resource.user:type_name -> argon.v1.User
+	22, // 4: argon.v1.Resource.device_pool:type_name -> argon.v1.DevicePool
+	23, // 5: argon.v1.Resource.registry:type_name -> argon.v1.Registry
+	24, // 6: argon.v1.Resource.store:type_name -> argon.v1.Store
+	25, // 7: argon.v1.Resource.secret:type_name -> argon.v1.Secret
+	26, // 8: argon.v1.Resource.image:type_name -> argon.v1.Image
+	27, // 9: argon.v1.Resource.volume:type_name -> argon.v1.Volume
+	28, // 10: argon.v1.Resource.share:type_name -> argon.v1.Share
+	29, // 11: argon.v1.Resource.machine:type_name -> argon.v1.Machine
+	30, // 12: argon.v1.Resource.app:type_name -> argon.v1.App
+	31, // 13: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
+	32, // 14: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
+	33, // 15: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	34, // 16: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
+	35, // 17: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
 	0,  // 18: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
 	13, // 19: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
 	14, // 20: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
@@ -1432,24 +1435,24 @@ func file_argon_v1_resource_service_proto_init() {
 	file_argon_v1_store_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_resource_service_proto_msgTypes[0].OneofWrappers = []any{
-		(*Resource_DevicePool)(nil),
-		(*Resource_BackupPolicy)(nil),
-		(*Resource_Group)(nil),
 		(*Resource_Network)(nil),
+		(*Resource_Project)(nil),
+		(*Resource_Group)(nil),
+		(*Resource_User)(nil),
+		(*Resource_DevicePool)(nil),
+		(*Resource_Registry)(nil),
+		(*Resource_Store)(nil),
+		(*Resource_Secret)(nil),
+		(*Resource_Image)(nil),
+		(*Resource_Volume)(nil),
+		(*Resource_Share)(nil),
+		(*Resource_Machine)(nil),
+		(*Resource_App)(nil),
 		(*Resource_FirewallRule)(nil),
 		(*Resource_FloatingIp)(nil),
 		(*Resource_Notifier)(nil),
-		(*Resource_Project)(nil),
-		(*Resource_User)(nil),
 		(*Resource_BackupTarget)(nil),
-		(*Resource_Secret)(nil),
-		(*Resource_Store)(nil),
-		(*Resource_Image)(nil),
-		(*Resource_Volume)(nil),
-		(*Resource_Machine)(nil),
-		(*Resource_App)(nil),
-		(*Resource_Share)(nil),
-		(*Resource_Registry)(nil),
+		(*Resource_BackupPolicy)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -28,6 +28,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type Notation int32
+
+const (
+	Notation_NOTATION_UNSPECIFIED Notation = 0
+	// A file path, which may have redundant slashes and dots.
+	Notation_NOTATION_PATH Notation = 1
+	// An IP address or a subnet. An address equals the subnet that contains only that address.
+	Notation_NOTATION_IP Notation = 2
+	// Letters and digits whose case and grouping have no meaning, as in a MAC address or a UUID.
+	Notation_NOTATION_CODE Notation = 3
+)
+
+// Enum value maps for Notation.
+var (
+	Notation_name = map[int32]string{
+		0: "NOTATION_UNSPECIFIED",
+		1: "NOTATION_PATH",
+		2: "NOTATION_IP",
+		3: "NOTATION_CODE",
+	}
+	Notation_value = map[string]int32{
+		"NOTATION_UNSPECIFIED": 0,
+		"NOTATION_PATH":        1,
+		"NOTATION_IP":          2,
+		"NOTATION_CODE":        3,
+	}
+)
+
+func (x Notation) Enum() *Notation {
+	p := new(Notation)
+	*p = x
+	return p
+}
+
+func (x Notation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Notation) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_v1_rules_proto_enumTypes[0].Descriptor()
+}
+
+func (Notation) Type() protoreflect.EnumType {
+	return &file_argon_v1_rules_proto_enumTypes[0]
+}
+
+func (x Notation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Notation.Descriptor instead.
+func (Notation) EnumDescriptor() ([]byte, []int) {
+	return file_argon_v1_rules_proto_rawDescGZIP(), []int{0}
+}
+
 // OnDelete specifies what a reference means for the deletion of its target.
 type OnDelete int32
 
@@ -72,11 +127,11 @@ func (x OnDelete) String() string {
 }
 
 func (OnDelete) Descriptor() protoreflect.EnumDescriptor {
-	return file_argon_v1_rules_proto_enumTypes[0].Descriptor()
+	return file_argon_v1_rules_proto_enumTypes[1].Descriptor()
 }
 
 func (OnDelete) Type() protoreflect.EnumType {
-	return &file_argon_v1_rules_proto_enumTypes[0]
+	return &file_argon_v1_rules_proto_enumTypes[1]
 }
 
 func (x OnDelete) Number() protoreflect.EnumNumber {
@@ -85,7 +140,7 @@ func (x OnDelete) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OnDelete.Descriptor instead.
 func (OnDelete) EnumDescriptor() ([]byte, []int) {
-	return file_argon_v1_rules_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_rules_proto_rawDescGZIP(), []int{1}
 }
 
 type Kind struct {
@@ -99,7 +154,8 @@ type Kind struct {
 	// Whether an update can change the name.
 	Renamable bool `protobuf:"varint,4,opt,name=renamable,proto3" json:"renamable,omitempty"`
 	// The fields of DeleteResourceRequest that apply only to some kinds, and apply to this one.
-	DeleteOptions []string `protobuf:"bytes,5,rep,name=delete_options,json=deleteOptions,proto3" json:"delete_options,omitempty"`
+	DeleteOptions []string   `protobuf:"bytes,5,rep,name=delete_options,json=deleteOptions,proto3" json:"delete_options,omitempty"`
+	Documents     *Documents `protobuf:"bytes,6,opt,name=documents,proto3" json:"documents,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -169,6 +225,176 @@ func (x *Kind) GetDeleteOptions() []string {
 	return nil
 }
 
+func (x *Kind) GetDocuments() *Documents {
+	if x != nil {
+		return x.Documents
+	}
+	return nil
+}
+
+// Documents declares how declarative files treat a kind.
+type Documents struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Files cannot define resources of the kind.
+	Unsupported bool `protobuf:"varint,1,opt,name=unsupported,proto3" json:"unsupported,omitempty"`
+	// The kind's name in files, if that differs.
+	Alias string `protobuf:"bytes,2,opt,name=alias,proto3" json:"alias,omitempty"`
+	// Pruning never removes such a resource, because no file could bring it back completely.
+	NeverPruned bool `protobuf:"varint,3,opt,name=never_pruned,json=neverPruned,proto3" json:"never_pruned,omitempty"`
+	// Pruning keeps such a resource if it is asked to keep data.
+	HoldsData bool `protobuf:"varint,4,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
+	// The paths of further fields that have the options of these names. A machine needs them, because the same fields
+	// follow other rules in the template of an app.
+	CreateOnly    []string `protobuf:"bytes,5,rep,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
+	Computed      []string `protobuf:"bytes,6,rep,name=computed,proto3" json:"computed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Documents) Reset() {
+	*x = Documents{}
+	mi := &file_argon_v1_rules_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Documents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Documents) ProtoMessage() {}
+
+func (x *Documents) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_rules_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Documents.ProtoReflect.Descriptor instead.
+func (*Documents) Descriptor() ([]byte, []int) {
+	return file_argon_v1_rules_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Documents) GetUnsupported() bool {
+	if x != nil {
+		return x.Unsupported
+	}
+	return false
+}
+
+func (x *Documents) GetAlias() string {
+	if x != nil {
+		return x.Alias
+	}
+	return ""
+}
+
+func (x *Documents) GetNeverPruned() bool {
+	if x != nil {
+		return x.NeverPruned
+	}
+	return false
+}
+
+func (x *Documents) GetHoldsData() bool {
+	if x != nil {
+		return x.HoldsData
+	}
+	return false
+}
+
+func (x *Documents) GetCreateOnly() []string {
+	if x != nil {
+		return x.CreateOnly
+	}
+	return nil
+}
+
+func (x *Documents) GetComputed() []string {
+	if x != nil {
+		return x.Computed
+	}
+	return nil
+}
+
+// Equivalence lets a client compare the value that it wrote with the canonical value that it reads back.
+type Equivalence struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Notation Notation               `protobuf:"varint,1,opt,name=notation,proto3,enum=argon.v1.Notation" json:"notation,omitempty"`
+	// A string, or the name of an enum value, that means the same as an empty field.
+	Empty string `protobuf:"bytes,2,opt,name=empty,proto3" json:"empty,omitempty"`
+	// The order of a list has no meaning.
+	Unordered bool `protobuf:"varint,3,opt,name=unordered,proto3" json:"unordered,omitempty"`
+	// The cluster keeps or adds what the client omits: the elements of an unordered list, or the whole string.
+	Partial       bool `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Equivalence) Reset() {
+	*x = Equivalence{}
+	mi := &file_argon_v1_rules_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Equivalence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Equivalence) ProtoMessage() {}
+
+func (x *Equivalence) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_rules_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Equivalence.ProtoReflect.Descriptor instead.
+func (*Equivalence) Descriptor() ([]byte, []int) {
+	return file_argon_v1_rules_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Equivalence) GetNotation() Notation {
+	if x != nil {
+		return x.Notation
+	}
+	return Notation_NOTATION_UNSPECIFIED
+}
+
+func (x *Equivalence) GetEmpty() string {
+	if x != nil {
+		return x.Empty
+	}
+	return ""
+}
+
+func (x *Equivalence) GetUnordered() bool {
+	if x != nil {
+		return x.Unordered
+	}
+	return false
+}
+
+func (x *Equivalence) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
 type Reference struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Kind     string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -182,7 +408,7 @@ type Reference struct {
 
 func (x *Reference) Reset() {
 	*x = Reference{}
-	mi := &file_argon_v1_rules_proto_msgTypes[1]
+	mi := &file_argon_v1_rules_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -194,7 +420,7 @@ func (x *Reference) String() string {
 func (*Reference) ProtoMessage() {}
 
 func (x *Reference) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_rules_proto_msgTypes[1]
+	mi := &file_argon_v1_rules_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -207,7 +433,7 @@ func (x *Reference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reference.ProtoReflect.Descriptor instead.
 func (*Reference) Descriptor() ([]byte, []int) {
-	return file_argon_v1_rules_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_rules_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Reference) GetKind() string {
@@ -238,6 +464,22 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Field:         50002,
 		Name:          "argon.v1.kind",
 		Tag:           "bytes,50002,opt,name=kind",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.MessageOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50013,
+		Name:          "argon.v1.empty_is_unset",
+		Tag:           "varint,50013,opt,name=empty_is_unset",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.EnumValueOptions)(nil),
+		ExtensionType: (*string)(nil),
+		Field:         50014,
+		Name:          "argon.v1.word",
+		Tag:           "bytes,50014,opt,name=word",
 		Filename:      "argon/v1/rules.proto",
 	},
 	{
@@ -320,6 +562,30 @@ var file_argon_v1_rules_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "varint,50012,opt,name=needs_host_access,enum=argon.v1.HostAccess",
 		Filename:      "argon/v1/rules.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50015,
+		Name:          "argon.v1.output_only",
+		Tag:           "varint,50015,opt,name=output_only",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         50016,
+		Name:          "argon.v1.list_key",
+		Tag:           "varint,50016,opt,name=list_key",
+		Filename:      "argon/v1/rules.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*Equivalence)(nil),
+		Field:         50017,
+		Name:          "argon.v1.equivalence",
+		Tag:           "bytes,50017,opt,name=equivalence",
+		Filename:      "argon/v1/rules.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MessageOptions.
@@ -328,6 +594,18 @@ var (
 	//
 	// optional argon.v1.Kind kind = 50002;
 	E_Kind = &file_argon_v1_rules_proto_extTypes[0]
+	// Declares that an empty message of this type means the same as no message.
+	//
+	// optional bool empty_is_unset = 50013;
+	E_EmptyIsUnset = &file_argon_v1_rules_proto_extTypes[1]
+)
+
+// Extension fields to descriptorpb.EnumValueOptions.
+var (
+	// The word for a zero value that users may choose, such as "auto".
+	//
+	// optional string word = 50014;
+	E_Word = &file_argon_v1_rules_proto_extTypes[2]
 )
 
 // Extension fields to descriptorpb.FieldOptions.
@@ -336,69 +614,103 @@ var (
 	// is added. In a status, the option makes a filter fail on a name that does not exist.
 	//
 	// optional argon.v1.Reference refers_to = 50003;
-	E_RefersTo = &file_argon_v1_rules_proto_extTypes[1]
+	E_RefersTo = &file_argon_v1_rules_proto_extTypes[3]
 	// Declares that the cluster chooses the value of a field in a spec if the client leaves it empty.
 	//
 	// optional bool computed = 50004;
-	E_Computed = &file_argon_v1_rules_proto_extTypes[2]
+	E_Computed = &file_argon_v1_rules_proto_extTypes[4]
 	// Declares that a field in a spec cannot be changed after the creation.
 	//
 	// optional bool immutable = 50005;
-	E_Immutable = &file_argon_v1_rules_proto_extTypes[3]
+	E_Immutable = &file_argon_v1_rules_proto_extTypes[5]
 	// Declares that a field in a spec directs the creation, so that an update cannot set another value. Responses
 	// have the field only if the kind can derive it.
 	//
 	// optional bool create_only = 50006;
-	E_CreateOnly = &file_argon_v1_rules_proto_extTypes[4]
+	E_CreateOnly = &file_argon_v1_rules_proto_extTypes[6]
 	// Declares that a string in a spec names a secret in the resource's project, or in the default project. The
 	// secret's value is copied to the given field of the same message. The name is not stored.
 	//
 	// optional string secret_for = 50007;
-	E_SecretFor = &file_argon_v1_rules_proto_extTypes[5]
+	E_SecretFor = &file_argon_v1_rules_proto_extTypes[7]
 	// Declares that a field in a spec can be changed only while the workload is stopped.
 	//
 	// optional bool needs_stop = 50008;
-	E_NeedsStop = &file_argon_v1_rules_proto_extTypes[6]
+	E_NeedsStop = &file_argon_v1_rules_proto_extTypes[8]
 	// Declares that a field of MachineSpec applies only to virtual machines, and not to the instances of an app.
 	//
 	// optional bool vm_only = 50009;
-	E_VmOnly = &file_argon_v1_rules_proto_extTypes[7]
+	E_VmOnly = &file_argon_v1_rules_proto_extTypes[9]
 	// Declares that a field in a spec directs one write, and is not stored. Documents cannot have such a field.
 	//
 	// optional bool input_only = 50010;
-	E_InputOnly = &file_argon_v1_rules_proto_extTypes[8]
+	E_InputOnly = &file_argon_v1_rules_proto_extTypes[10]
 	// Declares the value of a field that the client leaves empty, in the text format of Protocol Buffers. It applies only
 	// at the top level of a spec. For a message, it holds the defaults of the message's fields.
 	//
 	// optional string default_value = 50011;
-	E_DefaultValue = &file_argon_v1_rules_proto_extTypes[9]
+	E_DefaultValue = &file_argon_v1_rules_proto_extTypes[11]
 	// Declares that the members of a project need this grant to set a field of a workload.
 	//
 	// optional argon.v1.HostAccess needs_host_access = 50012;
-	E_NeedsHostAccess = &file_argon_v1_rules_proto_extTypes[10]
+	E_NeedsHostAccess = &file_argon_v1_rules_proto_extTypes[12]
+	// Declares that only the cluster sets a field in a spec. Documents may have the field, but it is not compared.
+	//
+	// optional bool output_only = 50015;
+	E_OutputOnly = &file_argon_v1_rules_proto_extTypes[13]
+	// Declares that a field identifies its message within a list, together with the message's other such fields.
+	//
+	// optional bool list_key = 50016;
+	E_ListKey = &file_argon_v1_rules_proto_extTypes[14]
+	// Declares which values of a field mean the same.
+	//
+	// optional argon.v1.Equivalence equivalence = 50017;
+	E_Equivalence = &file_argon_v1_rules_proto_extTypes[15]
 )
 
 var File_argon_v1_rules_proto protoreflect.FileDescriptor
 
 const file_argon_v1_rules_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/rules.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a google/protobuf/descriptor.proto\"\xb5\x01\n" +
+	"\x14argon/v1/rules.proto\x12\bargon.v1\x1a\x19argon/v1/permission.proto\x1a google/protobuf/descriptor.proto\"\xe8\x01\n" +
 	"\x04Kind\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x04read\x18\x02 \x01(\v2\x14.argon.v1.PermissionR\x04read\x12*\n" +
 	"\x05write\x18\x03 \x01(\v2\x14.argon.v1.PermissionR\x05write\x12\x1c\n" +
 	"\trenamable\x18\x04 \x01(\bR\trenamable\x12%\n" +
-	"\x0edelete_options\x18\x05 \x03(\tR\rdeleteOptions\"e\n" +
+	"\x0edelete_options\x18\x05 \x03(\tR\rdeleteOptions\x121\n" +
+	"\tdocuments\x18\x06 \x01(\v2\x13.argon.v1.DocumentsR\tdocuments\"\xc2\x01\n" +
+	"\tDocuments\x12 \n" +
+	"\vunsupported\x18\x01 \x01(\bR\vunsupported\x12\x14\n" +
+	"\x05alias\x18\x02 \x01(\tR\x05alias\x12!\n" +
+	"\fnever_pruned\x18\x03 \x01(\bR\vneverPruned\x12\x1d\n" +
+	"\n" +
+	"holds_data\x18\x04 \x01(\bR\tholdsData\x12\x1f\n" +
+	"\vcreate_only\x18\x05 \x03(\tR\n" +
+	"createOnly\x12\x1a\n" +
+	"\bcomputed\x18\x06 \x03(\tR\bcomputed\"\x8b\x01\n" +
+	"\vEquivalence\x12.\n" +
+	"\bnotation\x18\x01 \x01(\x0e2\x12.argon.v1.NotationR\bnotation\x12\x14\n" +
+	"\x05empty\x18\x02 \x01(\tR\x05empty\x12\x1c\n" +
+	"\tunordered\x18\x03 \x01(\bR\tunordered\x12\x18\n" +
+	"\apartial\x18\x04 \x01(\bR\apartial\"e\n" +
 	"\tReference\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12/\n" +
 	"\ton_delete\x18\x02 \x01(\x0e2\x12.argon.v1.OnDeleteR\bonDelete\x12\x13\n" +
-	"\x05by_id\x18\x03 \x01(\bR\x04byId*d\n" +
+	"\x05by_id\x18\x03 \x01(\bR\x04byId*[\n" +
+	"\bNotation\x12\x18\n" +
+	"\x14NOTATION_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rNOTATION_PATH\x10\x01\x12\x0f\n" +
+	"\vNOTATION_IP\x10\x02\x12\x11\n" +
+	"\rNOTATION_CODE\x10\x03*d\n" +
 	"\bOnDelete\x12\x19\n" +
 	"\x15ON_DELETE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eON_DELETE_DROP\x10\x01\x12\x12\n" +
 	"\x0eON_DELETE_KEEP\x10\x02\x12\x15\n" +
 	"\x11ON_DELETE_BY_KIND\x10\x03:E\n" +
-	"\x04kind\x12\x1f.google.protobuf.MessageOptions\x18҆\x03 \x01(\v2\x0e.argon.v1.KindR\x04kind:Q\n" +
+	"\x04kind\x12\x1f.google.protobuf.MessageOptions\x18҆\x03 \x01(\v2\x0e.argon.v1.KindR\x04kind:G\n" +
+	"\x0eempty_is_unset\x12\x1f.google.protobuf.MessageOptions\x18݆\x03 \x01(\bR\femptyIsUnset:7\n" +
+	"\x04word\x12!.google.protobuf.EnumValueOptions\x18ކ\x03 \x01(\tR\x04word:Q\n" +
 	"\trefers_to\x12\x1d.google.protobuf.FieldOptions\x18ӆ\x03 \x01(\v2\x13.argon.v1.ReferenceR\brefersTo:;\n" +
 	"\bcomputed\x12\x1d.google.protobuf.FieldOptions\x18Ԇ\x03 \x01(\bR\bcomputed:=\n" +
 	"\timmutable\x12\x1d.google.protobuf.FieldOptions\x18Ն\x03 \x01(\bR\timmutable:@\n" +
@@ -412,7 +724,11 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"\n" +
 	"input_only\x12\x1d.google.protobuf.FieldOptions\x18چ\x03 \x01(\bR\tinputOnly:D\n" +
 	"\rdefault_value\x12\x1d.google.protobuf.FieldOptions\x18ۆ\x03 \x01(\tR\fdefaultValue:a\n" +
-	"\x11needs_host_access\x12\x1d.google.protobuf.FieldOptions\x18܆\x03 \x01(\x0e2\x14.argon.v1.HostAccessR\x0fneedsHostAccessB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x11needs_host_access\x12\x1d.google.protobuf.FieldOptions\x18܆\x03 \x01(\x0e2\x14.argon.v1.HostAccessR\x0fneedsHostAccess:@\n" +
+	"\voutput_only\x12\x1d.google.protobuf.FieldOptions\x18߆\x03 \x01(\bR\n" +
+	"outputOnly::\n" +
+	"\blist_key\x12\x1d.google.protobuf.FieldOptions\x18\xe0\x86\x03 \x01(\bR\alistKey:X\n" +
+	"\vequivalence\x12\x1d.google.protobuf.FieldOptions\x18\xe1\x86\x03 \x01(\v2\x15.argon.v1.EquivalenceR\vequivalenceB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_rules_proto_rawDescOnce sync.Once
@@ -426,40 +742,52 @@ func file_argon_v1_rules_proto_rawDescGZIP() []byte {
 	return file_argon_v1_rules_proto_rawDescData
 }
 
-var file_argon_v1_rules_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_v1_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_argon_v1_rules_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_argon_v1_rules_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_argon_v1_rules_proto_goTypes = []any{
-	(OnDelete)(0),                       // 0: argon.v1.OnDelete
-	(*Kind)(nil),                        // 1: argon.v1.Kind
-	(*Reference)(nil),                   // 2: argon.v1.Reference
-	(*Permission)(nil),                  // 3: argon.v1.Permission
-	(*descriptorpb.MessageOptions)(nil), // 4: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 5: google.protobuf.FieldOptions
-	(HostAccess)(0),                     // 6: argon.v1.HostAccess
+	(Notation)(0),                         // 0: argon.v1.Notation
+	(OnDelete)(0),                         // 1: argon.v1.OnDelete
+	(*Kind)(nil),                          // 2: argon.v1.Kind
+	(*Documents)(nil),                     // 3: argon.v1.Documents
+	(*Equivalence)(nil),                   // 4: argon.v1.Equivalence
+	(*Reference)(nil),                     // 5: argon.v1.Reference
+	(*Permission)(nil),                    // 6: argon.v1.Permission
+	(*descriptorpb.MessageOptions)(nil),   // 7: google.protobuf.MessageOptions
+	(*descriptorpb.EnumValueOptions)(nil), // 8: google.protobuf.EnumValueOptions
+	(*descriptorpb.FieldOptions)(nil),     // 9: google.protobuf.FieldOptions
+	(HostAccess)(0),                       // 10: argon.v1.HostAccess
 }
 var file_argon_v1_rules_proto_depIdxs = []int32{
-	3,  // 0: argon.v1.Kind.read:type_name -> argon.v1.Permission
-	3,  // 1: argon.v1.Kind.write:type_name -> argon.v1.Permission
-	0,  // 2: argon.v1.Reference.on_delete:type_name -> argon.v1.OnDelete
-	4,  // 3: argon.v1.kind:extendee -> google.protobuf.MessageOptions
-	5,  // 4: argon.v1.refers_to:extendee -> google.protobuf.FieldOptions
-	5,  // 5: argon.v1.computed:extendee -> google.protobuf.FieldOptions
-	5,  // 6: argon.v1.immutable:extendee -> google.protobuf.FieldOptions
-	5,  // 7: argon.v1.create_only:extendee -> google.protobuf.FieldOptions
-	5,  // 8: argon.v1.secret_for:extendee -> google.protobuf.FieldOptions
-	5,  // 9: argon.v1.needs_stop:extendee -> google.protobuf.FieldOptions
-	5,  // 10: argon.v1.vm_only:extendee -> google.protobuf.FieldOptions
-	5,  // 11: argon.v1.input_only:extendee -> google.protobuf.FieldOptions
-	5,  // 12: argon.v1.default_value:extendee -> google.protobuf.FieldOptions
-	5,  // 13: argon.v1.needs_host_access:extendee -> google.protobuf.FieldOptions
-	1,  // 14: argon.v1.kind:type_name -> argon.v1.Kind
-	2,  // 15: argon.v1.refers_to:type_name -> argon.v1.Reference
-	6,  // 16: argon.v1.needs_host_access:type_name -> argon.v1.HostAccess
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	14, // [14:17] is the sub-list for extension type_name
-	3,  // [3:14] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	6,  // 0: argon.v1.Kind.read:type_name -> argon.v1.Permission
+	6,  // 1: argon.v1.Kind.write:type_name -> argon.v1.Permission
+	3,  // 2: argon.v1.Kind.documents:type_name -> argon.v1.Documents
+	0,  // 3: argon.v1.Equivalence.notation:type_name -> argon.v1.Notation
+	1,  // 4: argon.v1.Reference.on_delete:type_name -> argon.v1.OnDelete
+	7,  // 5: argon.v1.kind:extendee -> google.protobuf.MessageOptions
+	7,  // 6: argon.v1.empty_is_unset:extendee -> google.protobuf.MessageOptions
+	8,  // 7: argon.v1.word:extendee -> google.protobuf.EnumValueOptions
+	9,  // 8: argon.v1.refers_to:extendee -> google.protobuf.FieldOptions
+	9,  // 9: argon.v1.computed:extendee -> google.protobuf.FieldOptions
+	9,  // 10: argon.v1.immutable:extendee -> google.protobuf.FieldOptions
+	9,  // 11: argon.v1.create_only:extendee -> google.protobuf.FieldOptions
+	9,  // 12: argon.v1.secret_for:extendee -> google.protobuf.FieldOptions
+	9,  // 13: argon.v1.needs_stop:extendee -> google.protobuf.FieldOptions
+	9,  // 14: argon.v1.vm_only:extendee -> google.protobuf.FieldOptions
+	9,  // 15: argon.v1.input_only:extendee -> google.protobuf.FieldOptions
+	9,  // 16: argon.v1.default_value:extendee -> google.protobuf.FieldOptions
+	9,  // 17: argon.v1.needs_host_access:extendee -> google.protobuf.FieldOptions
+	9,  // 18: argon.v1.output_only:extendee -> google.protobuf.FieldOptions
+	9,  // 19: argon.v1.list_key:extendee -> google.protobuf.FieldOptions
+	9,  // 20: argon.v1.equivalence:extendee -> google.protobuf.FieldOptions
+	2,  // 21: argon.v1.kind:type_name -> argon.v1.Kind
+	5,  // 22: argon.v1.refers_to:type_name -> argon.v1.Reference
+	10, // 23: argon.v1.needs_host_access:type_name -> argon.v1.HostAccess
+	4,  // 24: argon.v1.equivalence:type_name -> argon.v1.Equivalence
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	21, // [21:25] is the sub-list for extension type_name
+	5,  // [5:21] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_rules_proto_init() }
@@ -473,9 +801,9 @@ func file_argon_v1_rules_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_rules_proto_rawDesc), len(file_argon_v1_rules_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   2,
-			NumExtensions: 11,
+			NumEnums:      2,
+			NumMessages:   4,
+			NumExtensions: 16,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_v1_rules_proto_goTypes,

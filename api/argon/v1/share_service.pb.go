@@ -732,12 +732,12 @@ var File_argon_v1_share_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_share_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x1bbuf/validate/validate.proto\"\xa5\x01\n" +
+	"\x1cargon/v1/share_service.proto\x12\bargon.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x1bbuf/validate/validate.proto\"\xa9\x01\n" +
 	"\x05Share\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.ShareSpecR\x04spec\x12-\n" +
-	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ShareStatusR\x06status: \x92\xb5\x18\x1c\n" +
-	"\x05share\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aabandon\"\xf8\x02\n" +
+	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.ShareStatusR\x06status:$\x92\xb5\x18 \n" +
+	"\x05share\x12\x048\x01@\x01\x1a\x048\x01@\x03*\aabandon2\x02 \x01\"\xf8\x02\n" +
 	"\tShareSpec\x12#\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04B\x04\xa0\xb5\x18\x01R\tsizeBytes\x12 \n" +

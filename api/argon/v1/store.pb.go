@@ -891,12 +891,12 @@ var File_argon_v1_store_proto protoreflect.FileDescriptor
 
 const file_argon_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/store.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x01\n" +
+	"\x14argon/v1/store.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9\x01\n" +
 	"\x05Store\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.StoreSpecR\x04spec\x12-\n" +
-	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.StoreStatusR\x06status: \x92\xb5\x18\x1c\n" +
-	"\x05store\x12\x048\x04@\x01\x1a\x048\x02@\x04*\aabandon\"\xf0\x01\n" +
+	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.StoreStatusR\x06status:$\x92\xb5\x18 \n" +
+	"\x05store\x12\x048\x04@\x01\x1a\x048\x02@\x04*\aabandon2\x02\x18\x01\"\xf0\x01\n" +
 	"\tStoreSpec\x123\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.argon.v1.VolumeStoreB\b\xa0\xb5\x18\x01\xa8\xb5\x18\x01R\x04type\x12\x1a\n" +
 	"\x05disks\x18\x02 \x03(\tB\x04\xa8\xb5\x18\x01R\x05disks\x12 \n" +

@@ -2417,12 +2417,12 @@ var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa4\x01\n" +
+	"\x15argon/v1/volume.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x01\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12(\n" +
 	"\x04spec\x18\x02 \x01(\v2\x14.argon.v1.VolumeSpecR\x04spec\x12.\n" +
-	"\x06status\x18\x03 \x01(\v2\x16.argon.v1.VolumeStatusR\x06status:\x1c\x92\xb5\x18\x18\n" +
-	"\x06volume\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01\"\xa4\x03\n" +
+	"\x06status\x18\x03 \x01(\v2\x16.argon.v1.VolumeStatusR\x06status: \x92\xb5\x18\x1c\n" +
+	"\x06volume\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x012\x02 \x01\"\xa4\x03\n" +
 	"\n" +
 	"VolumeSpec\x12#\n" +
 	"\n" +
@@ -2520,14 +2520,14 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"VolumeMove\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x04R\aattempt\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xc0\x01\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xc6\x01\n" +
 	"\aStorage\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\x12H\n" +
 	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x12\x14\n" +
 	"\x05store\x18\x03 \x01(\tR\x05store\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01:\x04\xe8\xb5\x18\x01\"\x8f\x03\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12,\n" +

@@ -152,68 +152,47 @@ func (k Commands[R]) Set(
 	cliflag.AddProtectionChange(cmd)
 	revision := cmd.Flags().Int64("revision", 0, "fail if a user has made a change since this revision (see show -o json)")
 	cmd.RunE = k.Session.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		paths := ChangedPaths(cmd, fields)
-		if len(paths) == 0 {
-			return command.Usagef(cmd, "nothing to change: specify at least one setting")
-		}
-		old, err := client.Get[R](ctx, c, args[0])
+		change, err := ChangeOf(cmd, args[0], labels, spec, fields)
 		if err != nil {
 			return err
 		}
-		if err := ChangeMeta(cmd, labels, old.GetMeta()); err != nil {
-			return err
+		if len(change.Fields)+len(labels) == 0 && change.DeletionProtection == nil {
+			return command.Usagef(cmd, "nothing to change: specify at least one setting")
 		}
-		if derive != nil {
+		if change.Revision = *revision; derive != nil {
+			old, err := client.Get[R](ctx, c, args[0])
+			if err != nil {
+				return err
+			}
 			if err := derive(old); err != nil {
 				return err
 			}
-		} else if len(labels) == 0 {
-			old.GetMeta().Revision = 0 // A concurrent change of another field is not a conflict.
+			change.Revision = cmp.Or(*revision, old.GetMeta().GetRevision())
 		}
-		old.GetMeta().Revision = cmp.Or(*revision, old.GetMeta().GetRevision())
 		progress := k.Session.StartProgress("changing " + args[0])
-		updated, warnings, err := client.Update(ctx, c, k.resource(old.GetMeta(), spec), paths...)
+		res, err := client.Set[R](ctx, c, change)
 		progress.Stop()
+		updated, _ := schema.Unwrap(res.GetResource()).(R)
 		if err == nil && k.AwaitSet != nil {
 			updated, err = k.AwaitSet(ctx, c, updated)
 		}
 		if err != nil {
 			return err
 		}
-		k.Session.Warn(warnings)
+		k.Session.Warn(res.GetWarnings())
 		return output.PrintOne(k.Session.Out, *format, updated, k.Columns)
 	})
 	return cmd
 }
 
-// ChangedPaths returns the update mask for the given flags. fields is as for Commands.Set.
-func ChangedPaths(cmd *cobra.Command, fields map[string]string) (paths []string) {
-	cmd.Flags().Visit(func(f *pflag.Flag) {
-		switch {
-		case fields[f.Name] != "":
-			for path := range strings.FieldsSeq(fields[f.Name]) {
-				paths = append(paths, schema.SpecPath+"."+path)
-			}
-		case f.Name == "label":
-			paths = append(paths, schema.LabelsPath)
-		case f.Name == cliflag.ProtectionFlag:
-			paths = append(paths, schema.ProtectionPath)
-		}
-	})
-	return paths
-}
-
-// ChangeMeta applies --label and --deletion-protection to meta.
-func ChangeMeta(cmd *cobra.Command, labels cliflag.Labels, meta *argonv1.Meta) error {
-	set, remove, err := labels.Read(cmd)
-	for _, key := range remove {
-		delete(meta.Labels, key)
-	}
-	proto.Merge(meta, &argonv1.Meta{Labels: set})
-	if protect := cliflag.ProtectionChange(cmd); protect != nil {
-		meta.DeletionProtection = *protect
-	}
-	return err
+// ChangeOf returns the change that a command's flags ask for. spec and fields are as for Commands.Set.
+func ChangeOf(
+	cmd *cobra.Command, name string, labels cliflag.Labels, spec proto.Message, fields map[string]string,
+) (_ *client.Change, err error) {
+	change := &client.Change{Name: name, Spec: spec, Fields: []string{}, DeletionProtection: cliflag.ProtectionChange(cmd)}
+	cmd.Flags().Visit(func(f *pflag.Flag) { change.Fields = append(change.Fields, strings.Fields(fields[f.Name])...) })
+	change.Labels, change.RemoveLabels, err = labels.Read(cmd)
+	return change, err
 }
 
 // Rename completes "rename NAME NEWNAME".

@@ -2,7 +2,6 @@ package secret
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,10 +10,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -86,22 +83,20 @@ fails. Machines get the new value at their next start.`,
 		if _, err := watch.IsNotFound(err); err != nil {
 			return err
 		}
-		s := &argonv1.Secret{Meta: cmp.Or(old.GetMeta(), &argonv1.Meta{Name: args[0]}), Spec: &argonv1.SecretSpec{}}
-		if err := crud.ChangeMeta(cmd, labels, s.GetMeta()); err != nil {
+		spec := &argonv1.SecretSpec{}
+		change, err := crud.ChangeOf(cmd, args[0], labels, spec, nil)
+		if err != nil {
 			return err
 		}
-		if len(labels) == 0 {
-			s.Meta.Revision = 0 // The last of two concurrent values wins.
-		}
-		paths := crud.ChangedPaths(cmd, nil)
-		if optional := old != nil && len(paths) > 0 && file == "-"; !optional || !output.IsTerminal(sess.In) {
-			if s.Spec.Value, err = readSecret(ctx, sess, args[0], file); err == nil {
-				paths = append(paths, "spec.value")
+		changesMeta := len(labels) > 0 || change.DeletionProtection != nil
+		if optional := old != nil && changesMeta && file == "-"; !optional || !output.IsTerminal(sess.In) {
+			if spec.Value, err = readSecret(ctx, sess, args[0], file); err == nil {
+				change.Fields = []string{"value"}
 			} else if !optional || !errors.Is(err, errEmpty) {
 				return err
 			}
 		}
-		s, updatedApps, err := store(ctx, sess, c, s, paths)
+		s, updatedApps, err := store(ctx, sess, c, old.GetMeta(), change)
 		if err != nil {
 			return err
 		}
@@ -115,19 +110,19 @@ fails. Machines get the new value at their next start.`,
 
 // store creates or updates a secret, and prints the consequences.
 func store(
-	ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.Secret, paths []string,
+	ctx context.Context, sess *session.Session, c *client.Client, before *argonv1.Meta, change *client.Change,
 ) (_ *argonv1.Secret, updatedApps map[string]uint32, _ error) {
-	before := s.GetMeta()
-	if before.GetId() == "" {
-		created, _, err := client.Create(ctx, c, s)
+	if before == nil {
+		protect := change.DeletionProtection
+		meta := &argonv1.Meta{Name: change.Name, Labels: change.Labels, DeletionProtection: protect != nil && *protect}
+		created, _, err := client.Create(ctx, c, &argonv1.Secret{Meta: meta, Spec: change.Spec.(*argonv1.SecretSpec)})
 		return created, nil, err
 	}
-	req := &argonv1.UpdateResourceRequest{Resource: schema.Wrap(s), UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}}
-	res, err := c.Resources.UpdateResource(ctx, req)
+	res, err := client.Set[*argonv1.Secret](ctx, c, change)
 	if err != nil {
 		return nil, nil, err
 	}
-	s = res.GetResource().GetSecret()
+	s := res.GetResource().GetSecret()
 	if s.GetMeta().GetGeneration() == before.GetGeneration() {
 		fmt.Fprintf(sess.Err, "the value of secret %s is unchanged\n", s.GetMeta().GetName())
 		return s, nil, nil

@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
@@ -18,7 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -213,7 +213,14 @@ func referencedMachines(st *catalog.State, d *catalogv1.BackupDefinition) (list 
 	for m := range st.InstancesOf(d.GetApp().GetMeta().GetId()) { // A later rule may name any instance.
 		list = append(list, m.GetMeta())
 	}
-	for _, r := range reference.All(&catalogv1.BackupDefinition{FirewallRules: d.GetFirewallRules(), FloatingIps: d.GetFloatingIps()}) {
+	var refs []schema.Reference
+	for _, rule := range d.GetFirewallRules() {
+		refs = append(refs, schema.References(rule)...)
+	}
+	for _, ip := range d.GetFloatingIps() {
+		refs = append(refs, schema.References(ip)...)
+	}
+	for _, r := range refs {
 		if meta := st.Machines.Get(r.Name).GetMeta(); meta != nil && !slices.Contains(list, meta) {
 			list = append(list, meta)
 		}

@@ -20,7 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
@@ -127,7 +126,7 @@ func (r *restorer) newNetwork(ctx context.Context, saved *catalogv1.Network) err
 // createImage imports an image from the backup, unless the project has the same one.
 func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *catalogv1.Image) error {
 	use := func(id, name string) {
-		r.names[resource.Object{Kind: reference.AppImage, Name: saved.GetMeta().GetId()}] = id
+		r.names[resource.Object{Kind: catalog.KindImage, Name: saved.GetMeta().GetId()}] = id
 		r.names[resource.Object{Kind: catalog.KindImage, Name: saved.GetMeta().GetName()}] = name
 	}
 	for i := range st.Images.InProject() {

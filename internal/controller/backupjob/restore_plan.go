@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -22,7 +23,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
-	"github.com/argon-cluster/argon/internal/resource/reference"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -390,7 +390,7 @@ func (p *plan) keepRollbackTarget(st *catalog.State, app *catalogv1.App) {
 		return
 	}
 	earlier, container := proto.CloneOf(app), proto.CloneOf(history[0].GetSpec().GetTemplate().GetContainer())
-	reference.Rename(container, p.newName)
+	schema.RewriteReferences(&argonv1.Machine{Spec: &argonv1.MachineSpec{Container: container}}, p.newName)
 	p.leaveMissingGroup(st, container)
 	earlier.Spec.Template.Container = container
 	if err := apps.Validate(st, earlier); err != nil {
@@ -460,13 +460,13 @@ func (p *plan) instanceAddresses(st *catalog.State, app *catalogv1.App) {
 }
 
 // newName translates a reference in the backup.
-func (p *plan) newName(ref reference.Reference) string {
+func (p *plan) newName(ref schema.Reference) string {
 	return cmp.Or(p.names[resource.Object{Kind: ref.Kind, Name: ref.Name}], ref.Name)
 }
 
 // adaptSpec translates the references in a spec, and drops the mounts and the ports that the workload cannot have.
 func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
-	reference.Rename(s, p.newName)
+	schema.RewriteReferences(&argonv1.Machine{Spec: s}, p.newName)
 	if p.isDrill() {
 		isolate(s)
 	}

@@ -74,7 +74,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 // crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".
 func crashLoop(st *catalog.State, app *catalogv1.App) string {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		if s := m.GetStatus(); record.ToRun(m) && appplan.InCrashLoop(m) && s.GetReason() == "" {
+		if s := m.GetStatus(); record.ToRun(m) && appplan.InCrashLoop(m.GetStatus()) && s.GetReason() == "" {
 			return fmt.Sprintf("instance %d is in a crash loop: %s", m.GetInstanceOf().GetNumber(), s.GetLastFailure())
 		}
 	}
@@ -85,7 +85,7 @@ func crashLoop(st *catalog.State, app *catalogv1.App) string {
 func progress(app *argonv1.App) (pending, failure string) {
 	s, job := app.GetStatus(), app.GetSpec().GetJob()
 	crashLooping := func(m *argonv1.Machine) bool {
-		return m.GetStatus().GetCrashes() > 1 && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED
+		return appplan.InCrashLoop(m.GetStatus()) && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED
 	}
 	placed := func(m *argonv1.Machine) bool { return m.GetStatus().GetAssignedServerId() != "" }
 	switch {

@@ -27,10 +27,7 @@ import (
 // This file stores registry logins. A login is a secret of its project, so quotas and key rotation
 // cover it. See docs/decisions/0100.
 
-const (
-	maxUsernameBytes = 256
-	maxLoginBytes    = 64 << 10
-)
+const maxLoginBytes = 64 << 10
 
 // secretName returns the name of the secret that holds the login for a canonical registry host.
 func secretName(host string) string {
@@ -105,8 +102,8 @@ func checkHost(name string) error {
 func validateLogin(r *argonv1.Registry) error {
 	s := r.GetSpec()
 	switch user, ca := s.GetUsername(), s.GetCaPem(); {
-	case len(user) > maxUsernameBytes || strings.Contains(user, ":") || strings.ContainsFunc(user, unicode.IsControl):
-		return fmt.Errorf("invalid user name (want at most %d bytes, without colons or control characters)", maxUsernameBytes)
+	case strings.Contains(user, ":") || strings.ContainsFunc(user, unicode.IsControl):
+		return errors.New("invalid user name (want one without colons or control characters)")
 	case len(s.GetPassword())+len(ca) > maxLoginBytes:
 		return fmt.Errorf("the password and the CA certificates exceed %d KiB", maxLoginBytes>>10)
 	case ca != "" && (!x509.NewCertPool().AppendCertsFromPEM([]byte(ca)) || strings.Contains(ca, "PRIVATE KEY")):

@@ -26,16 +26,7 @@ func Kind() standard.Kind { return rules(false) }
 func rules(imported bool) standard.Kind {
 	return standard.Rules[*catalogv1.Machine, *argonv1.Machine]{
 		Derive: func(st *catalog.State, m *catalogv1.Machine) proto.Message { return apiview.MachineSpec(st, m) },
-		Check: func(_ context.Context, w standard.Write, old, m *catalogv1.Machine) error {
-			if old == nil {
-				return setDefaults(w.State, m)
-			}
-			keepSettings(w, old, m)
-			if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
-				return checkSpec(m.GetMeta().GetName(), s) // This refuses 0, which the default would replace.
-			}
-			return rejectInstance(old)
-		},
+		Check:  checkRequest,
 		Validate: func(m *catalogv1.Machine) error {
 			if record.IsContainer(m) { // The rules of its app apply.
 				return nil
@@ -50,6 +41,24 @@ func rules(imported bool) standard.Kind {
 		},
 		Plan: plan, Delete: planDeletion, Unlisted: record.IsContainer, View: apiview.Machine,
 	}
+}
+
+// checkRequest also sets the defaults that depend on the image or on the current spec.
+func checkRequest(ctx context.Context, w standard.Write, old, m *catalogv1.Machine) error {
+	if !resource.IsClusterAdmin(ctx, w.State) { // The errors that precede admission would reveal which pools exist.
+		project := record.ProjectName(m.GetMeta().GetProject())
+		if err := resource.CheckDevicePools(w.State, project, old.GetSpec(), m.GetSpec()); err != nil {
+			return err
+		}
+	}
+	if old == nil {
+		return setDefaults(w.State, m)
+	}
+	keepSettings(w, old, m)
+	if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
+		return checkSpec(m.GetMeta().GetName(), s) // This refuses 0, which the default would replace.
+	}
+	return rejectInstance(old)
 }
 
 func subject(m *catalogv1.Machine) resource.Object {

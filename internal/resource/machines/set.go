@@ -39,7 +39,7 @@ func keepSettings(w standard.Write, old, m *catalogv1.Machine) {
 	if len(s.GetPorts()) == len(had.GetPorts()) && len(addedPorts(m, old)) == 0 {
 		s.Ports = had.GetPorts() // Their order has no meaning.
 	}
-	omitEmpty(s)
+	schema.OmitEmpty(s)
 	keepVolumes(w.State, w.State.Machines.Get(m.GetMeta().GetId()), had, s)
 }
 

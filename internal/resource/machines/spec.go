@@ -9,7 +9,6 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -34,7 +33,7 @@ func CompleteSpec(s *argonv1.MachineSpec) {
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
 	}
 	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
-	omitEmpty(s)
+	schema.OmitEmpty(s)
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = []*argonv1.NetworkInterface{{}}
 	}
@@ -111,17 +110,4 @@ func checkHardware(s *argonv1.MachineSpec) error {
 		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
 	}
 	return hardware.Check(s.GetModel())
-}
-
-// omitEmpty unsets the messages in a spec that mean the same as no message.
-func omitEmpty(s *argonv1.MachineSpec) {
-	if proto.Size(s.GetModel()) == 0 {
-		s.Model = nil
-	}
-	if proto.Size(s.GetLimits()) == 0 {
-		s.Limits = nil
-	}
-	if proto.Size(s.GetDirectBoot()) == 0 {
-		s.DirectBoot = nil
-	}
 }

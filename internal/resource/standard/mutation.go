@@ -159,11 +159,14 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 	}
 	// The admin sockets of all servers count as one caller, so that a retry can go to another server.
 	caller := cmp.Or(resource.UserOf(w.State, resource.CallerFrom(ctx)).GetMeta().GetId(), "admin")
-	content := digest(ctx, req)
+	content, hasSecrets := digest(ctx, req)
 	switch earlier, err := w.Env.Store.Receipt(ctx, caller, req.GetRequestId()); {
 	case err != nil:
 		return "", resource.QuorumError(ctx, err)
 	case earlier != nil && earlier.Digest == content:
+		if hasSecrets {
+			w.Warnf("a request with this ID was already carried out, so the secret values in this one were not stored")
+		}
 		return earlier.RecordID, nil
 	case earlier != nil:
 		return "", resource.Invalidf("the request ID %.80q was already used for another request", req.GetRequestId())
@@ -176,16 +179,17 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 }
 
 // digest identifies the content of a request. It leaves out secrets, which could be guessed from a hash.
-func digest(ctx context.Context, req Mutation) string {
+func digest(ctx context.Context, req Mutation) (_ string, hasSecrets bool) {
 	m := proto.Clone(req)
 	if write, ok := m.(interface{ GetResource() *argonv1.Resource }); ok {
 		r := schema.Unwrap(write.GetResource())
 		for _, f := range schema.Fields(r, schema.IsSecret) {
+			hasSecrets = hasSecrets || f.IsSet(r)
 			f.Clear(r)
 		}
 	}
 	m.ProtoReflect().Clear(m.ProtoReflect().Descriptor().Fields().ByName("validate_only"))
 	prefix := fmt.Appendln(nil, resource.ProjectFrom(ctx), proto.MessageName(m))
 	content, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend(prefix, m) // It has been decoded before.
-	return fmt.Sprintf("%x", sha256.Sum256(content))
+	return fmt.Sprintf("%x", sha256.Sum256(content)), hasSecrets
 }

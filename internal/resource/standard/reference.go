@@ -27,12 +27,14 @@ func (w Write) resolveReferences(old, r schema.Object) (err error) {
 	known := map[schema.Reference]string{}
 	if old != nil {
 		for _, stored := range schema.References(old) {
+			stored.Field = "" // A reference may move to another field.
 			shown := stored
 			shown.Name = w.State.TargetName(stored)
 			known[stored], known[shown] = stored.Name, stored.Name
 		}
 	}
 	schema.RewriteReferences(r, func(ref schema.Reference) string {
+		ref.Field = ""
 		stored, ok := known[ref]
 		if !ok && err == nil {
 			stored, err = w.resolve(ref)

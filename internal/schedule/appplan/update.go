@@ -72,7 +72,7 @@ func FirstRevisionNeverRan(st *catalog.State, app *catalogv1.App) (neverRan bool
 	}
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
 		s := m.GetStatus()
-		if record.Healthy(m) && !InCrashLoop(m) || s.GetStarts() > 0 && !HasFailed(m) {
+		if record.Healthy(m) && !InCrashLoop(m.GetStatus()) || s.GetStarts() > 0 && !HasFailed(m) {
 			return false
 		}
 		neverRan = true
@@ -80,8 +80,8 @@ func FirstRevisionNeverRan(st *catalog.State, app *catalogv1.App) (neverRan bool
 	return neverRan
 }
 
-// InCrashLoop reports whether an instance has crashed repeatedly. It may be running at the moment.
-func InCrashLoop(m *catalogv1.Machine) bool { return m.GetStatus().GetCrashes() > 1 }
+// InCrashLoop reports whether the status of an instance shows repeated crashes. It may be running at the moment.
+func InCrashLoop(status interface{ GetCrashes() uint32 }) bool { return status.GetCrashes() > 1 }
 
 // HasFailed reports whether an instance has exited, has crashed recently, or fails its health check.
 func HasFailed(m *catalogv1.Machine) bool {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -152,26 +153,12 @@ func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
 // Users returns the sorted names of the workloads and servers that have access to a share, such as
 // "app web". It includes an app whose old instances still mount the share during an update.
 func Users(st *catalog.State, name string) (users []string) {
-	for app := range st.AppsSharing(name) {
-		users = append(users, appUser(st, app.GetMeta().GetName(), app.GetSpec().GetTemplate()))
-	}
-	for m := range st.MachinesSharing(name) {
-		if of := m.GetInstanceOf(); of != nil {
-			users = append(users, appUser(st, of.GetApp(), m.GetSpec()))
-		} else {
-			users = append(users, "machine "+m.GetMeta().GetName())
-		}
+	for _, r := range st.Referrers(catalog.KindShare, &argonv1.Meta{Name: name, Project: st.Project()}) {
+		kind, user := st.KnownAs(r)
+		users = append(users, kind+" "+strings.TrimPrefix(user, st.Project()+"/"))
 	}
 	slices.Sort(users)
 	return slices.Compact(users)
-}
-
-func appUser(st *catalog.State, name string, s *argonv1.MachineSpec) string {
-	at := record.ServerMount(s)
-	if server := st.Servers.Get(at.GetServerId()); server != nil {
-		return ServerUser(server.GetMeta().GetName(), at.GetPath())
-	}
-	return "app " + name
 }
 
 // ServerUser returns the name under which Users lists a server's mount.
