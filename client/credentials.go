@@ -128,7 +128,8 @@ func LoadCredentials(dir string) (*Credentials, error) {
 	}{{caFile, &c.CA}, {certificateFile, &c.Certificate}, {keyFile, &c.Key}} {
 		data, err := os.ReadFile(filepath.Join(dir, f.name))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("client certificate: no %s in %s: log in with `argon login`, or create one with `argon client create` on a server and copy it here, or set its directory with --certs",
+			return nil, fmt.Errorf("client certificate: no %s in %s: log in with `argon login`, or create one with "+
+				"`argon client create` on a server and copy it here, or set its directory with --certs",
 				f.name, dir)
 		}
 		if err != nil {

@@ -80,7 +80,8 @@ func (p *State) checkComposeStorage(d *Document) error {
 		case key.Kind == catalog.KindShare:
 			return fmt.Errorf("the data is in %s: to keep using the share, set x-argon.shared to true for the volume", key)
 		default:
-			return fmt.Errorf("the data is in %s, which only one instance can mount: create the share and copy the data first, or add :ro to a bind mount", key)
+			return fmt.Errorf("the data is in %s, which only one instance can mount: "+
+				"create the share and copy the data first, or add :ro to a bind mount", key)
 		}
 	}
 	return nil

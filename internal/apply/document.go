@@ -202,8 +202,8 @@ func Sort(list []*Document) error {
 // first allow it to join.
 func (d *Document) rank() int {
 	rank := 2 * slices.Index(Kinds, d.Kind)
-	if g, ok := d.Request.(*argonv1.App); ok {
-		if group := g.GetSpec().GetTemplate().GetContainer().GetMessagingGroup(); group != "" && group != d.Name {
+	if app, ok := d.Request.(*argonv1.App); ok {
+		if group := app.GetSpec().GetTemplate().GetContainer().GetMessagingGroup(); group != "" && group != d.Name {
 			rank++
 		}
 	}

@@ -22,8 +22,8 @@ const maxLookups = 8
 
 // appContainer returns the container of an app's document, or nil if the document names no image.
 func (d *Document) appContainer() *argonv1.Container {
-	g, _ := d.Request.(*argonv1.App)
-	if c := g.GetSpec().GetTemplate().GetContainer(); c.GetImageId() != "" {
+	app, _ := d.Request.(*argonv1.App)
+	if c := app.GetSpec().GetTemplate().GetContainer(); c.GetImageId() != "" {
 		return c
 	}
 	return nil

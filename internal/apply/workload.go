@@ -114,7 +114,8 @@ func newUser(key resource.Object, request proto.Message) user {
 		u.uses[object(r.Kind, r.Name)] = true
 		if r.Kind == catalog.KindMachine { // it may be an instance of an app, or the file server of a share
 			u.uses[object(catalog.KindShare, r.Name)] = true
-			u.uses[object(catalog.KindApp, r.Name)], u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true, true
+			u.uses[object(catalog.KindApp, r.Name)] = true
+			u.uses[object(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))] = true
 		}
 	}
 	switch r := request.(type) {

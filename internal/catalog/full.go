@@ -15,7 +15,8 @@ import (
 var ErrFull = errors.New("the catalog is full")
 
 func errFull() error {
-	return fmt.Errorf("%w: remove unneeded machines, volumes, snapshots, checkpoints or cloud-init user data, then try again (a full disk can also cause this)",
+	return fmt.Errorf("%w: remove unneeded machines, volumes, snapshots, checkpoints or cloud-init user data, "+
+		"then try again (a full disk can also cause this)",
 		ErrFull)
 }
 

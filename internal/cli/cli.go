@@ -108,7 +108,8 @@ several), or to a remote cluster after "argon login".`,
 	flags.StringVar(&sess.Socket, "socket", "",
 		"path of the local server's admin socket; needed only if the server was started with --run-dir")
 	flags.StringVar(&sess.Server, "server", "",
-		"connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default $ARGON_SERVER, or the list saved in --certs)")
+		"connect over HTTPS to `HOST[:PORT]`, or to the first server in a comma-separated list that responds (default "+
+			"$ARGON_SERVER, or the list saved in --certs)")
 	flags.StringVar(&sess.Project, "project", "",
 		"act in the project `NAME` (default $ARGON_PROJECT, the project saved with the login, or \"default\")")
 	completion.Flag(sess, root, "project", completion.Names[*argonv1.Project])

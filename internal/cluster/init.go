@@ -45,7 +45,8 @@ func (m *Member) Init(ctx context.Context, req *argonv1.InitRequest) (*argonv1.I
 // caller must hold m.setup.
 func (m *Member) setupAddress(asked string) (address string, err error) {
 	if id := m.currentIdentity(); id.ServerID != "" {
-		return "", fmt.Errorf("%w: this is server %s of cluster %s: to use the host for another cluster, choose another directory with --dir",
+		return "", fmt.Errorf("%w: this is server %s of cluster %s: "+
+			"to use the host for another cluster, choose another directory with --dir",
 			ErrConfigured, id.ServerName, id.ClusterName)
 	}
 	switch started := m.opts.Address; {

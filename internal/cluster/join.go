@@ -37,7 +37,8 @@ func (m *Member) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1.J
 	}
 	// The server is now a member, even if it fails to start.
 	if err := m.start(ctx); err != nil {
-		return nil, fmt.Errorf("server %s joined but cannot reach the catalog yet: check that ports %d and %d are reachable on all servers: %w",
+		return nil, fmt.Errorf("server %s joined but cannot reach the catalog yet: "+
+			"check that ports %d and %d are reachable on all servers: %w",
 			res.GetServer().GetMeta().GetName(), m.opts.Ports.Peer, m.opts.Ports.Etcd, err)
 	}
 	return res, nil
@@ -63,7 +64,8 @@ func (m *Member) join(ctx context.Context, req *argonv1.JoinRequest, address str
 	creds, err := admission.SaveResponse(m.dir, res, key, tok)
 	if err != nil {
 		name := res.GetServer().GetMeta().GetName()
-		return nil, &admission.RecordError{Server: name, Err: fmt.Errorf("%s admitted this server as %s, but the response is unusable; remove this server from the cluster, then join with a new token: %w",
+		return nil, &admission.RecordError{Server: name, Err: fmt.Errorf("%s admitted this server as %s, "+
+			"but the response is unusable; remove this server from the cluster, then join with a new token: %w",
 			req.GetAddress(), name, err)}
 	}
 	if err := m.dir.SaveSuccessions(res.GetCluster()); err != nil {

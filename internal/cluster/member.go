@@ -241,7 +241,8 @@ func checkPorts(id *identity.Server, ports identity.Ports) error {
 		{"etcd", ports.Etcd, id.Ports.Etcd},
 	} {
 		if p.now != 0 && p.now != p.made {
-			return fmt.Errorf("this server was set up with %s port %d, which cannot be changed to %d: start it with --%s-port %d, or remove it from the cluster and join it again to use other ports",
+			return fmt.Errorf("this server was set up with %s port %d, which cannot be changed to %d: "+
+				"start it with --%s-port %d, or remove it from the cluster and join it again to use other ports",
 				p.flag, p.made, p.now, p.flag, p.made)
 		}
 	}

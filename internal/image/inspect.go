@@ -180,7 +180,8 @@ func checkSize(n uint64) error {
 	case n == 0:
 		return notImagef("the virtual disk is empty")
 	case n%512 != 0:
-		return notImagef("virtual disk size %d is not a multiple of 512, so the file is probably truncated; if it is complete, set the format to raw", n)
+		return notImagef("virtual disk size %d is not a multiple of 512, so the file is probably truncated; "+
+			"if it is complete, set the format to raw", n)
 	case n > MaxSize:
 		return notImagef("virtual disk size is %s, but at most %s can be imported", humanize.IBytes(n), humanize.IBytes(MaxSize))
 	}

@@ -48,7 +48,8 @@ func ParseReference(text string) (Reference, error) {
 	ref, err := name.ParseReference(text)
 	if err != nil {
 		shown := strings.TrimPrefix(fetch.Redact(RegistryScheme+text), RegistryScheme)
-		return Reference{}, notImagef("invalid image reference %.200q (want [HOST/]NAME[:TAG][@DIGEST] in lower case, without credentials)", shown)
+		return Reference{}, notImagef("invalid image reference %.200q (want [HOST/]NAME[:TAG][@DIGEST] in lower case, "+
+			"without credentials)", shown)
 	}
 	host := strings.ToLower(ref.Context().RegistryStr())
 	if digest, ok := ref.(name.Digest); ok {

@@ -49,7 +49,8 @@ func QuorumError(ctx context.Context, err error) error {
 		return err
 	}
 	return Errorf(ReasonNoQuorum,
-		"the cluster has no quorum, so nothing can be read or changed; start the servers that are down, or repair the network between them").
+		"the cluster has no quorum, so nothing can be read or changed; "+
+			"start the servers that are down, or repair the network between them").
 		Suggest(Remedy(ActionShow, "cluster", ""), Remedy(ActionRecover, "cluster", ""))
 }
 

@@ -119,7 +119,9 @@ type Disks interface {
 // Members manages cluster membership and the credentials of servers and administrators.
 type Members interface {
 	Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argonv1.AdmitResponse, error)
-	CreateToken(ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role) (token string, record *argonv1.Token, err error)
+	CreateToken(
+		ctx context.Context, servers uint32, ttl time.Duration, roles ...argonv1.Role,
+	) (token string, record *argonv1.Token, err error)
 	// Renew signs a new certificate for a server.
 	Renew(ctx context.Context, req *argonv1.RenewCertificateRequest) (*argonv1.RenewCertificateResponse, error)
 	// RotateCA starts a CA rotation.
@@ -130,7 +132,9 @@ type Members interface {
 	KeyPin() string
 	ListTokens(ctx context.Context) ([]*argonv1.Token, error)
 	DeleteToken(ctx context.Context, id string) error
-	IssueClient(ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, ttl time.Duration, by string) (certificatePEM string, err error)
+	IssueClient(
+		ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, ttl time.Duration, by string,
+	) (certificatePEM string, err error)
 	// Backup streams a backup of the catalog, together with the cluster's keys.
 	Backup(ctx context.Context, without bool, send func([]byte) error) error
 	// LeaderID returns the ID of the server that runs the controller, or "" if it is unknown.
@@ -142,7 +146,9 @@ type Members interface {
 // ImageStore stores this server's images. See image.Store.
 type ImageStore interface {
 	Import(ctx context.Context, id string, r image.Request, progress func(image.Progress)) (*image.Staged, error)
-	Pack(ctx context.Context, format image.Format, about image.Description, disks []image.Source, progress func(image.Progress)) (*image.Packed, error)
+	Pack(
+		ctx context.Context, format image.Format, about image.Description, disks []image.Source, progress func(image.Progress),
+	) (*image.Packed, error)
 	Send(ctx context.Context, id string, send func(off int64, data []byte) error) error
 	Open(id string) (*os.File, error)
 	Receive(ctx context.Context, r image.Request, progress func(image.Progress)) (*image.Received, error)

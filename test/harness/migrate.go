@@ -31,16 +31,15 @@ func (c *Cluster) Migrate(s *devcluster.Server, machine string, to *devcluster.S
 func (c *Cluster) MigrateTo(s *devcluster.Server, machine, to string) Migration {
 	c.T.Helper()
 	c.Argon(s, "machine", "migrate", machine, "--to", to)
-	v, err := c.Machine(s, machine)
+	m, err := c.Machine(s, machine)
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	m := v
 	r := m.GetStatus().GetLastMigration()
-	if v.GetStatus().GetServerName() != to || r.GetFailure() != "" ||
+	if m.GetStatus().GetServerName() != to || r.GetFailure() != "" ||
 		m.GetStatus().GetState() != argonv1.MachineState_MACHINE_STATE_RUNNING {
 		c.T.Fatalf("machine %s is %v on %s after migrating to %s: %v",
-			machine, m.GetStatus().GetState(), v.GetStatus().GetServerName(), to, r)
+			machine, m.GetStatus().GetState(), m.GetStatus().GetServerName(), to, r)
 	}
 	resumed := r.GetResumed().AsTime()
 	return Migration{

@@ -94,7 +94,8 @@ func (p *SnapshotModel) Check(data []byte) error {
 	for i, marks := range p.cells {
 		for _, m := range marks[seen[i]+1:] {
 			if m.ack > 0 && m.ack <= since {
-				return fmt.Errorf("snapshot: cell %d holds %v instead of %v, which was acknowledged before another write in the snapshot was issued",
+				return fmt.Errorf("snapshot: cell %d holds %v instead of %v, "+
+					"which was acknowledged before another write in the snapshot was issued",
 					i, marks[seen[i]], m)
 			}
 		}

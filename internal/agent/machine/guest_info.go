@@ -162,7 +162,8 @@ func (mon *monitor) setClock(ctx context.Context, g *guest, talker hypervisor.Gu
 		fmt.Sprintf("guest clock was set after a pause that began at %s", since)
 	if err != nil {
 		severity, reason = argonv1.Severity_SEVERITY_WARNING, "machine-clock-behind"
-		message = fmt.Sprintf("guest clock is behind after a pause that began at %s, and could not be set: %v: set it in the guest, or install the guest agent",
+		message = fmt.Sprintf("guest clock is behind after a pause that began at %s, and could not be set: %v: "+
+			"set it in the guest, or install the guest agent",
 			since, err)
 	}
 	mon.Emit(ctx, record.MachineEvent(after.machine, severity, reason, message))

@@ -202,7 +202,10 @@ const (
 )
 
 func (s machineStep) String() string {
-	return [...]string{"none", "adopt", "start", "press power", "press power again", "kill", "pause", "resume", "limit", "grow", "reap", "check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets"}[s]
+	return [...]string{
+		"none", "adopt", "start", "press power", "press power again", "kill", "pause", "resume", "limit", "grow", "reap",
+		"check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets",
+	}[s]
 }
 
 // nextForMachine returns a machine's next step and the epoch of the guest that it applies to. m is

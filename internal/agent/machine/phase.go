@@ -58,7 +58,8 @@ const (
 
 func (e phaseEvent) String() string {
 	return [...]string{
-		"receive began", "restore settled", "guest resumed", "save began", "save ended", "send began", "disks released", "send ended", "migration aborted",
+		"receive began", "restore settled", "guest resumed", "save began", "save ended", "send began",
+		"disks released", "send ended", "migration aborted",
 	}[e]
 }
 

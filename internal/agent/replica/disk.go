@@ -167,7 +167,8 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 		case record.Disk(is, record.DiskName(d)) != nil:
 		case n > 0:
 			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-removed",
-				fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): keep it if that data is needed", n))
+				fmt.Sprintf("is no longer used, but still holds replicas that the catalog does not know (%d): "+
+					"keep it if that data is needed", n))
 		default:
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-removed", "is no longer used and can be pulled")
 		}

@@ -175,11 +175,13 @@ func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *a
 		return nil
 	case now == fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
-		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; remove snapshots or volumes, or add disk space",
+		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; "+
+			"remove snapshots or volumes, or add disk space",
 			disk, free)
 	case now == fillLow && before != fillFull:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
-		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; remove snapshots or volumes, or add disk space",
+		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; "+
+			"remove snapshots or volumes, or add disk space",
 			disk, free)
 	case now == fillOK:
 		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-space-recovered"

@@ -107,7 +107,8 @@ func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskRespo
 	found, err := d.host.Inspect(ctx, path)
 	for _, r := range found.GetReplicas() {
 		if other := d.replicas.Of(r.GetVolumeId(), r.GetReplicaId()); other != "" && other != found.GetDisk() {
-			return nil, fmt.Errorf("replica %d of volume ID %s is also on disk %s: to add the same disk again, restart the server; add a different disk to another server",
+			return nil, fmt.Errorf("replica %d of volume ID %s is also on disk %s: "+
+				"to add the same disk again, restart the server; add a different disk to another server",
 				r.GetReplicaId(), r.GetVolumeId(), other)
 		}
 	}

@@ -152,7 +152,8 @@ func (a *budget) admit(subject string, header []byte, now time.Time) error {
 		}
 	}
 	if limit := a.bus.quota.idBytes; a.idBytes+cost > limit {
-		return fmt.Errorf("an app may have at most %d bytes of message IDs on this bus; shorten the duplicate window, or give the bus more memory", limit)
+		return fmt.Errorf("an app may have at most %d bytes of message IDs on this bus; "+
+			"shorten the duplicate window, or give the bus more memory", limit)
 	}
 	batches := a.ids[stream.Name]
 	if n := len(batches); n == 0 || now.Sub(batches[n-1].first) > stream.Duplicates/idBatches {

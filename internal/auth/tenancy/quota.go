@@ -37,18 +37,18 @@ func UsageOf(st *catalog.State) Usage {
 
 // CheckInstanceQuota returns an error if the quota cannot cover another instance of an app that runs on every
 // server. Admission has counted only the servers that existed at that time.
-func CheckInstanceQuota(st *catalog.State, g *catalogv1.App) error {
-	quota := st.ProjectByKey(g.GetMeta().GetProject()).GetSpec().GetQuota()
-	if quota == nil || !g.GetSpec().GetEverywhere() {
+func CheckInstanceQuota(st *catalog.State, app *catalogv1.App) error {
+	quota := st.ProjectByKey(app.GetMeta().GetProject()).GetSpec().GetQuota()
+	if quota == nil || !app.GetSpec().GetEverywhere() {
 		return nil
 	}
 	usageWith := func(added uint64) Usage {
-		return usageOf(st.InProjectOf(g), func(app *catalogv1.App) (uint64, uint64) {
+		return usageOf(st.InProjectOf(app), func(app *catalogv1.App) (uint64, uint64) {
 			if !app.GetSpec().GetEverywhere() {
 				return instanceCounts(st, app.GetSpec())
 			}
 			n := uint64(len(slices.Collect(st.InstancesOf(app.GetMeta().GetId()))))
-			if app.GetMeta().GetId() == g.GetMeta().GetId() {
+			if app.GetMeta().GetId() == app.GetMeta().GetId() {
 				n += added
 			}
 			return n, n

@@ -59,12 +59,14 @@ func CARotationBlockers(
 		switch {
 		case !TrustsCAs(s, c):
 			waits = append(waits, &argonv1.Hint{
-				Text: fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; remove it if it is permanently gone",
+				Text: fmt.Sprintf("server %s does not trust both CAs yet: it updates automatically while running; "+
+					"remove it if it is permanently gone",
 					s.GetMeta().GetName()),
 			})
 		case change.GetReplaced() && s.GetIssuingCa() != CAID(c.GetCaCertificatePem()):
 			waits = append(waits, &argonv1.Hint{
-				Text: fmt.Sprintf("server %s has no certificate from the new CA yet: it renews automatically while running; remove it if it is permanently gone",
+				Text: fmt.Sprintf("server %s has no certificate from the new CA yet: "+
+					"it renews automatically while running; remove it if it is permanently gone",
 					s.GetMeta().GetName()),
 			})
 		}

@@ -19,6 +19,7 @@ func Trusted(v *catalogv1.Volume) bool {
 
 // UntrustedError explains why a container cannot mount v.
 func UntrustedError(v *catalogv1.Volume) error {
-	return fmt.Errorf("volume %s is untrusted and cannot be mounted in a container: an image, an import, a machine or a client has written its file system",
+	return fmt.Errorf("volume %s is untrusted and cannot be mounted in a container: "+
+		"an image, an import, a machine or a client has written its file system",
 		v.GetMeta().GetName())
 }

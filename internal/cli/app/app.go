@@ -111,11 +111,10 @@ func setApp(
 	ctx context.Context, sess *session.Session, c *client.Client, req *client.Change,
 	change func(*argonv1.AppSpec) error,
 ) (revision uint32, err error) {
-	now, err := client.Get[*argonv1.App](ctx, c, req.Name)
+	app, err := client.Get[*argonv1.App](ctx, c, req.Name)
 	if err != nil {
 		return 0, err
 	}
-	app := now
 	if err := change(app.GetSpec()); err != nil {
 		return 0, err
 	}

@@ -39,7 +39,8 @@ func currentReference(ctx context.Context, c *client.Client, name string) (strin
 	}
 	reference, pulled := strings.CutPrefix(res.GetStatus().GetSource(), image.RegistryScheme)
 	if !pulled || len(res.GetStatus().GetTags()) > 1 {
-		return "", fmt.Errorf("app %s: its image was not pulled from a registry, or has several tags: use --pull together with --image", name)
+		return "", fmt.Errorf("app %s: its image was not pulled from a registry, or has several tags: "+
+			"use --pull together with --image", name)
 	}
 	return reference, nil
 }

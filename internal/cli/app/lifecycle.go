@@ -48,9 +48,11 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 		"time between health probes during the start period (default: the image's, or 200ms growing to 5s)")
 	f.BoolVar(&l.restart, "health-restart", true, "restart an instance that turns from healthy to unhealthy")
 	f.StringVar(&l.updateOrder, "update-order", "",
-		"`ORDER` of a rolling update: start-first, stop-first or auto (default: auto, which starts first if the app is stateless and there is capacity)")
+		"`ORDER` of a rolling update: start-first, stop-first or auto (default: "+
+			"auto, which starts first if the app is stateless and there is capacity)")
 	f.StringArrayVar(&l.dependsOn, "depends-on", nil,
-		"delay the start until another app is ready, as `APP[:CONDITION][,optional]`; CONDITION is started (the default), healthy or completed (repeatable)")
+		"delay the start until another app is ready, as `APP[:CONDITION][,optional]`; "+
+			"CONDITION is started (the default), healthy or completed (repeatable)")
 	completion.Words(cmd, "update-order", "auto", "start-first", "stop-first")
 	completion.Flag(sess, cmd, "depends-on", completion.Names[*argonv1.App])
 }

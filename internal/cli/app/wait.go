@@ -30,11 +30,11 @@ func awaitRevision(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
 	f output.Format,
 ) error {
-	v, err := Follow(ctx, sess, c, name, revision, wait)
+	app, err := Follow(ctx, sess, c, name, revision, wait)
 	if err != nil {
 		return err
 	}
-	return output.PrintOne(sess.Out, f, v, appColumns)
+	return output.PrintOne(sess.Out, f, app, appColumns)
 }
 
 // Follow watches an app until it reaches its desired state, fails, or the wait times out.
@@ -57,9 +57,9 @@ func FollowDeployment(
 // AwaitStart is like Follow, but does not wait for a job to end or for a dependency to appear.
 func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, name string, wait cliflag.Wait) error {
 	w := &appWait{name: name, flags: wait, onlyStart: true}
-	v, err := w.run(ctx, sess, c)
-	if err == nil && v.GetStatus().GetWaitingFor() != "" {
-		sess.Warn([]string{progressLine(v)})
+	app, err := w.run(ctx, sess, c)
+	if err == nil && app.GetStatus().GetWaitingFor() != "" {
+		sess.Warn([]string{progressLine(app)})
 	}
 	return err
 }
@@ -67,14 +67,14 @@ func AwaitStart(ctx context.Context, sess *session.Session, c *client.Client, na
 func (w *appWait) run(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.App, error) {
 	p := sess.StartProgress("waiting for " + w.name)
 	w.started, w.changed = time.Now(), time.Now()
-	var v *argonv1.App
+	var app *argonv1.App
 	err := watch.Resource(ctx, c, w.name, func(now *argonv1.App) (bool, error) {
-		v = now
-		p.Set(progressLine(v))
-		return w.check(v, time.Now())
+		app = now
+		p.Set(progressLine(app))
+		return w.check(app, time.Now())
 	})
 	p.Stop()
-	return v, err
+	return app, err
 }
 
 // AwaitUpdates waits for the updates of apps to the given revisions, and reports every failure.
@@ -107,13 +107,13 @@ type appWait struct {
 
 // isStable reports whether the app is in its desired state. If an instance has crashed recently, that state must
 // have lasted for some time, because an instance in a crash loop is briefly healthy after each start.
-func (w *appWait) isStable(v *argonv1.App, now time.Time) bool {
-	if v.GetStatus().GetUpdating() || !AtDesiredState(v) {
+func (w *appWait) isStable(app *argonv1.App, now time.Time) bool {
+	if app.GetStatus().GetUpdating() || !AtDesiredState(app) {
 		w.readySince = time.Time{}
 		return false
 	}
 	w.readySince = cmp.Or(w.readySince, now)
-	unproven := slices.ContainsFunc(v.GetStatus().GetInstances(), func(m *argonv1.Machine) bool {
+	unproven := slices.ContainsFunc(app.GetStatus().GetInstances(), func(m *argonv1.Machine) bool {
 		s := m.GetStatus()
 		young := now.Sub(s.GetSince().AsTime()) < appplan.MinHealthyTime
 		return client.IsRunning(m) && (s.GetCrashes() > 0 || w.deployment && young)
@@ -123,8 +123,8 @@ func (w *appWait) isStable(v *argonv1.App, now time.Time) bool {
 
 // check reports whether the wait is over. It returns an error if the app will not reach its desired
 // state.
-func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
-	app, noun := v, nounOf(v)
+func (w *appWait) check(app *argonv1.App, now time.Time) (bool, error) {
+	noun := nounOf(app)
 	w.revision = cmp.Or(w.revision, app.GetStatus().GetRevision())
 	for _, r := range app.GetStatus().GetHistory() {
 		if r.GetFailure() != "" && r.GetRevision() >= w.revision {
@@ -135,22 +135,23 @@ func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
 	if w.onlyStart && (app.GetSpec().GetJob() != nil || app.GetStatus().GetWaitingFor() != "") {
 		return true, nil
 	}
-	if w.flags.NoWait || w.isStable(v, now) {
-		if v.GetStatus().GetFailed() > 0 && app.GetStatus().GetRunEnded() != nil {
+	if w.flags.NoWait || w.isStable(app, now) {
+		if app.GetStatus().GetFailed() > 0 && app.GetStatus().GetRunEnded() != nil {
 			return false, fmt.Errorf("%s %s: %d of %d tasks have failed (see `argon app show %s`)",
-				noun, w.name, v.GetStatus().GetFailed(), v.GetStatus().GetDesiredInstances(), w.name)
+				noun, w.name, app.GetStatus().GetFailed(), app.GetStatus().GetDesiredInstances(), w.name)
 		}
 		return true, nil
 	}
-	if app.GetStatus().GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(v, now)) {
-		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see `argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
+	if app.GetStatus().GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(app, now)) {
+		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see "+
+			"`argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
 			noun, w.name, app.GetStatus().GetProblem())
 	}
-	if looks := progressLine(v); looks != w.lastProgress {
+	if looks := progressLine(app); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
 	why := appplan.Blocker(app.GetStatus())
-	for _, m := range v.GetStatus().GetInstances() {
+	for _, m := range app.GetStatus().GetInstances() {
 		if s := m.GetStatus(); why == "" && s.GetReason() != "" {
 			why = describeInstance(m)
 		} else if why == "" && s.GetUnhealthy() {
@@ -158,7 +159,7 @@ func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
 				m.GetStatus().GetInstanceOf().GetNumber(), w.name)
 		}
 	}
-	if !w.failedPermanently(v, now) {
+	if !w.failedPermanently(app, now) {
 		stall := workload.StallTimeout
 		if app.GetStatus().GetUpdating() { // the controller decides when an update has failed
 			stall += appplan.UpdateDeadline(app.GetSpec())
@@ -166,11 +167,11 @@ func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
 		switch {
 		case w.flags.Timeout > 0 && now.Sub(w.started) >= w.flags.Timeout:
 			return false, fmt.Errorf("%s %s: %d of %d instances running after %v: %s",
-				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), w.flags.Timeout,
+				noun, w.name, app.GetStatus().GetHealthy(), app.GetStatus().GetDesiredInstances(), w.flags.Timeout,
 				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		case w.flags.Timeout == 0 && now.Sub(w.changed) >= stall:
 			return false, fmt.Errorf("%s %s: %d of %d instances running, with no progress for %v: %s",
-				noun, w.name, v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances(), stall,
+				noun, w.name, app.GetStatus().GetHealthy(), app.GetStatus().GetDesiredInstances(), stall,
 				cmp.Or(why, "see `argon app show "+w.name+"`"))
 		}
 		return false, nil
@@ -180,10 +181,10 @@ func (w *appWait) check(v *argonv1.App, now time.Time) (bool, error) {
 
 // failedPermanently reports whether an instance has been failing long enough for the failure to
 // count as permanent.
-func (w *appWait) failedPermanently(v *argonv1.App, now time.Time) bool {
-	for _, m := range v.GetStatus().GetInstances() {
+func (w *appWait) failedPermanently(app *argonv1.App, now time.Time) bool {
+	for _, m := range app.GetStatus().GetInstances() {
 		if m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED &&
-			(!v.GetStatus().GetUpdating() || v.GetStatus().GetUpdatePaused()) {
+			(!app.GetStatus().GetUpdating() || app.GetStatus().GetUpdatePaused()) {
 			if w.failingSince.IsZero() {
 				w.failingSince = now
 			}
@@ -194,16 +195,15 @@ func (w *appWait) failedPermanently(v *argonv1.App, now time.Time) bool {
 }
 
 // AtDesiredState reports whether all instances of a service are healthy, a job has ended, or a stopped app has no guest.
-func AtDesiredState(v *argonv1.App) bool {
-	app := v
+func AtDesiredState(app *argonv1.App) bool {
 	if job := app.GetSpec().GetJob(); job != nil && app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return app.GetStatus().GetRunEnded() != nil || job.GetSchedule() != ""
 	}
 	if app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances() &&
-			len(v.GetStatus().GetInstances()) == int(v.GetStatus().GetDesiredInstances())
+		return app.GetStatus().GetHealthy() == app.GetStatus().GetDesiredInstances() &&
+			len(app.GetStatus().GetInstances()) == int(app.GetStatus().GetDesiredInstances())
 	}
-	for _, m := range v.GetStatus().GetInstances() {
+	for _, m := range app.GetStatus().GetInstances() {
 		if m.GetStatus().GetAssignedServerId() != "" {
 			return false
 		}
@@ -211,31 +211,31 @@ func AtDesiredState(v *argonv1.App) bool {
 	return true
 }
 
-func progressLine(v *argonv1.App) string {
+func progressLine(app *argonv1.App) string {
 	line := fmt.Sprintf("%s %s: %d of %d instances running",
-		nounOf(v), v.GetMeta().GetName(), v.GetStatus().GetHealthy(), v.GetStatus().GetDesiredInstances())
-	if v.GetSpec().GetJob() != nil {
+		nounOf(app), app.GetMeta().GetName(), app.GetStatus().GetHealthy(), app.GetStatus().GetDesiredInstances())
+	if app.GetSpec().GetJob() != nil {
 		line = fmt.Sprintf("app %s: %d of %d tasks done, %d running, %d failed",
-			v.GetMeta().GetName(), v.GetStatus().GetDone(), v.GetStatus().GetDesiredInstances(),
-			v.GetStatus().GetHealthy(), v.GetStatus().GetFailed())
+			app.GetMeta().GetName(), app.GetStatus().GetDone(), app.GetStatus().GetDesiredInstances(),
+			app.GetStatus().GetHealthy(), app.GetStatus().GetFailed())
 	}
-	if v.GetStatus().GetUpdating() {
+	if app.GetStatus().GetUpdating() {
 		old := 0
-		for _, m := range v.GetStatus().GetInstances() {
-			if m.GetStatus().GetInstanceOf().GetRevision() != v.GetStatus().GetRevision() {
+		for _, m := range app.GetStatus().GetInstances() {
+			if m.GetStatus().GetInstanceOf().GetRevision() != app.GetStatus().GetRevision() {
 				old++
 			}
 		}
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
-	if p := appplan.Blocker(v.GetStatus()); p != "" {
+	if p := appplan.Blocker(app.GetStatus()); p != "" {
 		line += " (" + p + ")"
 	}
 	return line
 }
 
-func nounOf(v *argonv1.App) string {
-	if record.IsFileServer(v.GetSpec().GetTemplate()) {
+func nounOf(app *argonv1.App) string {
+	if record.IsFileServer(app.GetSpec().GetTemplate()) {
 		return "share"
 	}
 	return "app"

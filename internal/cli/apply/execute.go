@@ -150,11 +150,10 @@ func awaitedRevisions(
 		if d.GetKind() != "app" {
 			continue
 		}
-		res, err := client.Get[*argonv1.App](ctx, c, d.GetName())
+		app, err := client.Get[*argonv1.App](ctx, c, d.GetName())
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return nil, err
 		}
-		app := res
 		revisions[d.GetName()] = app.GetStatus().GetRevision()
 		if app.GetStatus().GetUpdatePaused() || app.GetStatus().GetFailedUpdate().GetRevision() == app.GetStatus().GetRevision() {
 			revisions[d.GetName()]++ // The files may replace the revision that has already failed.

@@ -84,7 +84,8 @@ func jobWaitCommand(sess *session.Session) *cobra.Command {
 func jobCancelCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use: "cancel ID...", Short: "Cancel jobs",
-		Long:    "Requests the cancellation of jobs, and does not wait for them to end. Subjects\nthat a job has already restored are kept.",
+		Long: "Requests the cancellation of jobs, " +
+			"and does not wait for them to end. Subjects\nthat a job has already restored are kept.",
 		Example: "  argon backup job cancel 01jb8w5d3kq7r2m9x4t6v0c1ze",
 		Args:    command.TakesSome("ID"), ValidArgsFunction: completion.Each(sess, jobNames),
 		RunE: sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

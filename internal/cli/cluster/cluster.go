@@ -47,7 +47,8 @@ network for machines. Other servers can then join.`,
 	flags.StringVar(&req.ClusterName, "cluster-name", "argon", "name of the cluster")
 	server.AddJoinFlags(cmd, &req.ServerName, &req.Zone, &req.Address, &req.DataAddress, &req.Witness)
 	flags.StringSliceVar(&req.Subnets, "subnet", nil,
-		"IPv4 or IPv6 subnets of the default network, such as 10.20.0.0/16, or \"none\" to create no default network (default: free subnets)")
+		"IPv4 or IPv6 subnets of the default network, such as 10.20.0.0/16, "+
+			"or \"none\" to create no default network (default: free subnets)")
 	set.add(flags, settingFlags{
 		lease: record.DefaultLease, replicas: record.DefaultReplicaGrace, voters: record.DefaultVoterGrace,
 		scrub: record.DefaultScrubInterval, overcommit: record.DefaultCPUOvercommit, balance: balance.ReplicasFlag,
@@ -234,9 +235,11 @@ func (s *settingFlags) add(flags *pflag.FlagSet, defaults settingFlags) {
 	flags.Var(&s.maxImage, "max-unpacked-image",
 		"maximum size of an unpacked container image (default "+output.Bytes(record.DefaultMaxUnpackedImageBytes)+")")
 	flags.StringVar(&s.cpu, "cpu", "auto",
-		"CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
+		"CPU `MODEL` that KVM guests see: auto (features common to all servers), v1 to v4 (x86-64 levels), "+
+			"a name such as EPYC-Rome, or host (all host features; migrates only between identical CPUs)")
 	flags.StringVar(&s.balance, "balance", defaults.balance,
-		"automatic rebalancing `MODE`: replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
+		"automatic rebalancing `MODE`: "+
+			"replicas (move replicas only), auto (move replicas and machines), propose (only suggest moves) or off")
 	flags.StringVar(&s.hours, "balance-hours", "",
 		"`HOURS` of the day in UTC during which rebalancing may start, such as 22-6; empty means always")
 	flags.StringSliceVar(&s.importAllow, "import-allow", nil,

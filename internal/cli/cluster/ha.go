@@ -55,7 +55,8 @@ you run "argon server confirm-off".`)
 func haResumeCommand(sess *session.Session) *cobra.Command {
 	return haChange{
 		verb: "resume", pending: "restore fencing",
-		down: "fencing is still suspended on %s, which the cluster cannot reach: workloads there fail over only after `argon server confirm-off`",
+		down: "fencing is still suspended on %s, which the cluster cannot reach: " +
+			"workloads there fail over only after `argon server confirm-off`",
 		done: "high availability is active",
 		request: func(ctx context.Context, c *client.Client) (*argonv1.HaStatus, error) {
 			res, err := c.Cluster.ResumeHa(ctx, &argonv1.ResumeHaRequest{})

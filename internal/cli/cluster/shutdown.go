@@ -23,7 +23,8 @@ import (
 )
 
 // shutdownContinues tells the user what to do after the command has stopped waiting.
-const shutdownContinues = "the shutdown continues: wait for it with `argon cluster shutdown`, or undo it with `argon cluster shutdown --cancel`"
+const shutdownContinues = "the shutdown continues: " +
+	"wait for it with `argon cluster shutdown`, or undo it with `argon cluster shutdown --cancel`"
 
 func shutdownCommand(sess *session.Session) *cobra.Command {
 	var wait cliflag.Wait

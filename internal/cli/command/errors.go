@@ -118,8 +118,10 @@ func describeAPI(err *connect.Error) string {
 // server rejected the certificate. It returns "" for other errors.
 func CertificateError(err error) string {
 	const (
-		other = "the saved credentials and the server belong to different clusters, or the cluster's CA was rotated: check the address and --certs, or run `argon login` again"
-		clock = "a certificate is expired or not yet valid: check the clocks of this host and of the server, then create a new certificate with `argon client create`"
+		other = "the saved credentials and the server belong to different clusters, or the cluster's CA was rotated: " +
+			"check the address and --certs, or run `argon login` again"
+		clock = "a certificate is expired or not yet valid: check the clocks of this host and of the server, " +
+			"then create a new certificate with `argon client create`"
 	)
 	var refused *net.OpError // a TLS alert from the server
 	var invalid x509.CertificateInvalidError

@@ -17,7 +17,8 @@ import (
 func ReadHidden(ctx context.Context, sess *session.Session, what string) ([]byte, error) {
 	in, ok := sess.In.(*os.File)
 	if !ok || !output.IsTerminal(in) {
-		return nil, fmt.Errorf("cannot prompt for the %s, because standard input is not a terminal: see --help for a flag that reads it", what)
+		return nil, fmt.Errorf("cannot prompt for the %s, because standard input is not a terminal: "+
+			"see --help for a flag that reads it", what)
 	}
 	terminal := int(in.Fd())
 	was, err := term.GetState(terminal)

@@ -162,7 +162,8 @@ func (s *Server) onOwnDisk(args []string) []string {
 // discards their unsynced writes. The servers can be started again.
 func (c *Cluster) PowerCut(ctx context.Context, servers ...*Server) error {
 	if c.state.Disk == 0 {
-		return errors.New("dev cluster: cannot simulate a power loss: the cluster was started without a separate file system for each server (Options.Disk)")
+		return errors.New("dev cluster: cannot simulate a power loss: " +
+			"the cluster was started without a separate file system for each server (Options.Disk)")
 	}
 	// Finish each step on all servers before starting the next step, so that no server sees another
 	// server fail.

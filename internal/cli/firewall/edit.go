@@ -44,7 +44,8 @@ func (e *listEdit) apply(list []string) ([]string, error) {
 		}
 	}
 	if len(list) == 0 {
-		return nil, fmt.Errorf("--remove-%s would leave an empty list, which matches everything: remove the rule, or use --%[1]s ''", e.name)
+		return nil, fmt.Errorf("--remove-%s would leave an empty list, which matches everything: "+
+			"remove the rule, or use --%[1]s ''", e.name)
 	}
 	return list, nil
 }

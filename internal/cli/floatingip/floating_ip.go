@@ -112,7 +112,8 @@ has released the address or is fenced.`,
 func awaitRelease(ctx context.Context, sess *session.Session, c *client.Client, name, change string) (*argonv1.FloatingIP, error) {
 	v, err := watch.FloatingIPRelease(ctx, sess, c, name)
 	if err == nil && watch.Releasing(v) {
-		err = fmt.Errorf("the %s of floating IP %s is pending: %s; it completes when you reconnect that server, or power it off and run `argon server confirm-off`",
+		err = fmt.Errorf("the %s of floating IP %s is pending: %s; "+
+			"it completes when you reconnect that server, or power it off and run `argon server confirm-off`",
 			change, name, cmp.Or(v.GetStatus().GetProblem(), "its server has not applied the change"))
 	}
 	return v, err

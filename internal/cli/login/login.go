@@ -148,7 +148,8 @@ func (a *attempt) trustedCA(ctx context.Context, dir string) ([]byte, error) {
 	case verified || a.fingerprint != "":
 		return ca, a.checkFingerprint(ca)
 	case !output.IsTerminal(a.sess.In):
-		return nil, errors.New("the cluster CA is not trusted yet: add --ca-fingerprint with the value that `argon whoami` prints on a server")
+		return nil, errors.New("the cluster CA is not trusted yet: " +
+			"add --ca-fingerprint with the value that `argon whoami` prints on a server")
 	}
 	return ca, confirm.Ask(ctx, a.sess, confirm.Flag{}, []string{
 		"The cluster CA has the fingerprint " + client.Fingerprint(ca), "Compare it with the output of `argon whoami` on a server.",

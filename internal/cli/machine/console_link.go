@@ -68,8 +68,7 @@ func (k *consoleLink) open(ctx context.Context) error {
 
 // isStarting reports whether the machine is about to run, and describes its progress.
 func (k *consoleLink) isStarting(ctx context.Context) (why string, waits bool) {
-	res, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
-	m := res
+	m, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
 	if err != nil || !client.ShouldRun(m) || record.GuestIn(client.State(m)) {
 		return "", false
 	}
@@ -145,8 +144,7 @@ func (k *consoleLink) reconnect(ctx context.Context) bool {
 			return false
 		case <-time.After(watch.PollInterval):
 		}
-		res, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
-		m := res
+		m, err := client.Get[*argonv1.Machine](ctx, k.client, k.name)
 		switch {
 		case err != nil && !watch.IsTransient(err):
 			return false

@@ -161,8 +161,7 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "hardware", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(formatModel(v.GetSpec().GetModel()))
 	}},
-	{Name: "machine version", Value: func(v *argonv1.Machine) output.Cell {
-		m := v
+	{Name: "machine version", Value: func(m *argonv1.Machine) output.Cell {
 		return output.Plain(cmp.Or(m.GetSpec().GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
 	}},
 	{Name: "system UUID", Value: func(v *argonv1.Machine) output.Cell {
@@ -199,8 +198,7 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "on failure", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetSpec().GetOnFailure()))
 	}},
-	{Name: "checkpoints", Value: func(v *argonv1.Machine) output.Cell {
-		m := v
+	{Name: "checkpoints", Value: func(m *argonv1.Machine) output.Cell {
 		every := m.GetSpec().GetCheckpointInterval().AsDuration()
 		if every == 0 {
 			return output.Plain("")

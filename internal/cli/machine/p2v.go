@@ -171,7 +171,8 @@ func copyHost(ctx context.Context, sess *session.Session, f *p2vFlags, all []p2v
 	if took := time.Since(began).Round(time.Second); f.last {
 		fmt.Fprintf(sess.Err, "host downtime was %s; keep the host off\n", took)
 	} else {
-		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy further changes.\nWith --last, expect a downtime of %s to %[1]s before the machine is created.\n",
+		fmt.Fprintf(sess.Err, "copied in %s; run this again to copy further changes.\n"+
+			"With --last, expect a downtime of %s to %[1]s before the machine is created.\n",
 			took, compared.Round(time.Second))
 	}
 	return nil
@@ -201,7 +202,8 @@ func ensureVolume(ctx context.Context, c *client.Client, one p2vDisk, req *argon
 		return fmt.Errorf("machine import: volume %s exists and is not from an earlier copy of a host (--ssh import): choose another name",
 			one.volume)
 	case res.GetStatus().GetSizeBytes() != size:
-		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: choose another name, or remove that volume",
+		return fmt.Errorf("machine import: disk %s has size %s, but its earlier copy in volume %s has size %s: "+
+			"choose another name, or remove that volume",
 			one.disk, output.Bytes(uint64(one.about.Size)), one.volume, output.Bytes(res.GetStatus().GetSizeBytes()))
 	}
 	return nil

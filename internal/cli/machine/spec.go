@@ -67,9 +67,11 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	f.Uint64Var(&s.iops, "disk-iops", 0, "IOPS limit for all disks combined; 0 means no limit")
 	f.Var(&s.diskRate, "disk-rate", "throughput limit for all disks combined, in bytes per second, such as 50MiB; 0 means no limit")
 	f.Var(&s.networkRate, "network-rate",
-		"bandwidth limit in bytes per second for each direction; applies to each NIC, and to all published ports combined; 0 means no limit")
+		"bandwidth limit in bytes per second for each direction; "+
+			"applies to each NIC, and to all published ports combined; 0 means no limit")
 	f.StringVar(&s.onFailure, "on-failure", "",
-		"failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
+		"failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, "+
+			"or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
 	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval,
 		"interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")

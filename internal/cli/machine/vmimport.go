@@ -48,7 +48,8 @@ func importFiles(
 		boot.CommandLine = cmp.Or(boot.GetCommandLine(), had.GetDirectBoot().GetCommandLine())
 	}
 	if n := len(had.GetNetworks()); n > 1 && len(s.GetNetworks()) == 0 && hardware.WantsXen(s.GetModel()) {
-		return nil, fmt.Errorf("machine import: the machine has %d NICs, and on Xen each needs its own network: give --network %[1]d times", n)
+		return nil, fmt.Errorf("machine import: the machine has %d NICs, and on Xen each needs its own network: "+
+			"give --network %[1]d times", n)
 	}
 	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {

@@ -86,9 +86,8 @@ func Follow(
 }
 
 // statusLine returns a one-line status of a machine.
-func statusLine(v *argonv1.Machine) string {
-	m := v
-	details := v.GetStatus().GetActivity()
+func statusLine(m *argonv1.Machine) string {
+	details := m.GetStatus().GetActivity()
 	if reason := m.GetStatus().GetReason(); reason != "" {
 		details = append([]string{reason}, details...)
 	}
@@ -122,8 +121,7 @@ func newMachineWait(name string, flags cliflag.Wait, want waitGoal, now time.Tim
 
 // evaluate reports whether the machine has reached the state that the command is waiting for. It
 // returns an error if the wait has failed.
-func (w *machineWait) evaluate(v *argonv1.Machine, now time.Time) (done bool, err error) {
-	m := v
+func (w *machineWait) evaluate(m *argonv1.Machine, now time.Time) (done bool, err error) {
 	if w.flags.NoWait || w.goal.Reached(m) {
 		return true, nil
 	}
@@ -135,7 +133,7 @@ func (w *machineWait) evaluate(v *argonv1.Machine, now time.Time) (done bool, er
 	if w.failedPermanently(m.GetStatus(), now) {
 		return false, fmt.Errorf("machine %s: failed: %s", w.name, reason)
 	}
-	looks := fmt.Sprint(statusLine(v), m.GetStatus().GetAssignedEpoch(), m.GetStatus().GetResume().GetVerified())
+	looks := fmt.Sprint(statusLine(m), m.GetStatus().GetAssignedEpoch(), m.GetStatus().GetResume().GetVerified())
 	if looks != w.lastSeen || m.GetStatus().GetAwaitsStartOrder() {
 		w.lastSeen, w.changed = looks, now
 	}

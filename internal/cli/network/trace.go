@@ -87,7 +87,8 @@ func parseDestination(text string) (to string, port uint32, err error) {
 	}
 	to, number, err := net.SplitHostPort(text)
 	if err != nil || to == "" {
-		return "", 0, fmt.Errorf("invalid destination %q (want a machine or address with an optional port, such as db:5432 or [fd00::7]:80)", text)
+		return "", 0, fmt.Errorf("invalid destination %q (want a machine or address with an optional port, "+
+			"such as db:5432 or [fd00::7]:80)", text)
 	}
 	n, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || n == 0 {

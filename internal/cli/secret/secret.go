@@ -205,7 +205,8 @@ var secretColumns = []output.Column[*argonv1.Secret]{
 // AddFlags adds the flags that pass secrets to a workload.
 func AddFlags(cmd *cobra.Command, files, variables *[]string) {
 	cmd.Flags().StringArrayVar(files, "secret", nil,
-		"expose a secret as a file, `SECRET[:PATH][,OPTION...]`, with the options uid=N, gid=N and mode=OCTAL (repeatable; default: /run/secrets/SECRET with mode 0444)")
+		"expose a secret as a file, `SECRET[:PATH][,OPTION...]`, with the options uid=N, "+
+			"gid=N and mode=OCTAL (repeatable; default: /run/secrets/SECRET with mode 0444)")
 	cmd.Flags().StringArrayVar(variables, "env-secret", nil, "expose a secret as an environment variable, `NAME=SECRET` (repeatable)")
 }
 

@@ -86,7 +86,8 @@ Apps can select servers by label ("argon app run --on-label").`,
 // AddRoles adds the --roles flag.
 func AddRoles(cmd *cobra.Command, roles *[]argonv1.Role) {
 	cliflag.AddEnum(cmd, roles, "roles", "server roles")
-	cmd.Flags().Lookup("roles").Usage = "comma-separated `ROLES` of the server: compute, store, vote; a joining server gets the roles of its token by default"
+	cmd.Flags().Lookup("roles").Usage = "comma-separated `ROLES` of the server: compute, store, vote; " +
+		"a joining server gets the roles of its token by default"
 }
 
 func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.SetServerRolesRequest) error {
@@ -96,7 +97,8 @@ func setRoles(ctx context.Context, sess *session.Session, c *client.Client, f ou
 	}
 	if res.GetServer().GetServer().GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER &&
 		!slices.Contains(req.GetRoles(), argonv1.Role_ROLE_VOTE) {
-		fmt.Fprintf(sess.Err, "server %s will stop voting; the cluster needs three voters to survive the loss of one: check `argon status`\n",
+		fmt.Fprintf(sess.Err, "server %s will stop voting; the cluster needs three voters to survive the loss of one: "+
+			"check `argon status`\n",
 			req.GetName())
 	}
 	return output.PrintOne(sess.Out, f, res.GetServer(), Columns(sess))

@@ -84,7 +84,8 @@ on it. If waiting cannot achieve that, the drain is refused.`,
 func drainEffects(v *argonv1.ServerView) (lines []string) {
 	name := v.GetServer().GetMeta().GetName()
 	if n := int(v.GetMachines()); n > 0 {
-		lines = append(lines, fmt.Sprintf("%s on server %s will be live-migrated, or shut down and started elsewhere if that is not possible",
+		lines = append(lines, fmt.Sprintf("%s on server %s will be live-migrated, "+
+			"or shut down and started elsewhere if that is not possible",
 			english.Plural(n, "machine", ""), name))
 	}
 	if n := int(v.GetInstances()); n > 0 {

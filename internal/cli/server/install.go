@@ -137,7 +137,8 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 	case err != nil:
 		return err
 	case !started && (n.init || n.join != ""):
-		return errors.New("install: installed, but cannot start the server because systemd is not running: once the server runs, use `argon init` or `argon join`")
+		return errors.New("install: installed, but cannot start the server because systemd is not running: " +
+			"once the server runs, use `argon init` or `argon join`")
 	case !started:
 		return nil
 	}

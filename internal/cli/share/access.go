@@ -89,11 +89,10 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 }
 
 func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, name, machine string) error {
-	res, err := client.Get[*argonv1.Machine](ctx, c, machine)
+	m, err := client.Get[*argonv1.Machine](ctx, c, machine)
 	if err != nil {
 		return err
 	}
-	m := res
 	mounts, isShare := m.GetSpec().GetShares(), func(use *argonv1.ShareMount) bool { return use.GetName() == name }
 	switch has := slices.ContainsFunc(mounts, isShare); {
 	case a.allow && !has:

@@ -38,7 +38,9 @@ created before the old one is removed. An empty value removes the constraint.
 --only-on adds a required label, and --remove-only-on removes one. Clones and
 checkpoints inherit the required labels, and keep them if they are later removed
 from the volume.`,
-		Example:           "  argon volume set db --replicas 3\n  argon volume set db --class nvme\n  argon volume set db --only-on country=ch",
+		Example: `  argon volume set db --replicas 3
+  argon volume set db --class nvme
+  argon volume set db --only-on country=ch`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
@@ -53,11 +55,10 @@ from the volume.`,
 	cmd.MarkFlagsOneRequired("class", "only-on", "remove-only-on", "replicas", "label", "allow-damage", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		now, err := client.Get[*argonv1.Volume](ctx, c, args[0])
+		v, err := client.Get[*argonv1.Volume](ctx, c, args[0])
 		if err != nil {
 			return err
 		}
-		v := now
 		want := cmp.Or(v.GetSpec().GetStorage(), &argonv1.Storage{})
 		if cmd.Flags().Changed("class") {
 			want.Class = requested.GetClass()

@@ -94,7 +94,8 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				}
 				v.Replicas = uint32(n)
 			default:
-				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, only-on=, subpath=, nocopy, local, ext4 or xfs)",
+				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, "+
+					"only-on=, subpath=, nocopy, local, ext4 or xfs)",
 					spec, part)
 			}
 		}
@@ -115,7 +116,8 @@ func splitVolumeSpec(spec string) (name, path string, options []string, err erro
 	case name == "" || path == "":
 		err = errors.New("want NAME:PATH, such as dbdata:/var/lib/data")
 	case strings.ContainsAny(name[:1], "/.~"):
-		err = errors.New("a host directory cannot be mounted, because an instance may run on any server; specify a volume name, such as dbdata:/var/lib/data")
+		err = errors.New("a host directory cannot be mounted, because an instance may run on any server; " +
+			"specify a volume name, such as dbdata:/var/lib/data")
 	case hasMode && mode != "ro" && mode != "rw" && mode != "nocopy":
 		err = fmt.Errorf("unknown mode %q (want ro or rw; other options follow a comma)", mode)
 	case slices.ContainsFunc(options, func(o string) bool { return strings.Contains(o, ":") && !strings.HasPrefix(o, "only-on=") }):

@@ -49,4 +49,5 @@ func (e *Env) Read() ([]string, error) {
 }
 
 // EntrypointUsage is the help text of --entrypoint.
-const EntrypointUsage = "run `EXECUTABLE` instead of the image's entrypoint and default arguments; an empty value removes only the entrypoint"
+const EntrypointUsage = "run `EXECUTABLE` instead of the image's entrypoint and default arguments; " +
+	"an empty value removes only the entrypoint"

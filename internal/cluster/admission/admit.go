@@ -238,12 +238,14 @@ func checkNetworks(s *argonv1.Server, networks []*catalogv1.Network) error {
 	for _, address := range record.HostAddresses(s) {
 		for _, n := range networks {
 			if lan := record.Range(n); lan.Contains(address) {
-				return fmt.Errorf("host address %s is in %s, the address range of network %s: change the host's address, or remove the network",
+				return fmt.Errorf("host address %s is in %s, the address range of network %s: "+
+					"change the host's address, or remove the network",
 					address, lan, n.GetMeta().GetName())
 			}
 			for _, subnet := range record.Subnets(n) {
 				if n.GetSpec().GetBridged() == nil && subnet.Contains(address) {
-					return fmt.Errorf("host address %s is in %s, the subnet of network %s: change the host's address, or remove the network",
+					return fmt.Errorf("host address %s is in %s, the subnet of network %s: "+
+						"change the host's address, or remove the network",
 						address, subnet, n.GetMeta().GetName())
 				}
 			}

@@ -75,7 +75,8 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 	}
 	switch len(candidates) {
 	case 0:
-		return netip.Addr{}, errors.New("this host has only loopback and link-local addresses: configure an address that other servers can reach, or specify one with --address")
+		return netip.Addr{}, errors.New("this host has only loopback and link-local addresses: " +
+			"configure an address that other servers can reach, or specify one with --address")
 	case 1:
 		return candidates[0].ip, nil
 	}
@@ -84,7 +85,8 @@ func pickAddress(all []hostAddress, routed []netip.Addr) (netip.Addr, error) {
 		names = append(names, fmt.Sprintf("%s (%s)", a.ip, a.iface))
 	}
 	slices.Sort(names)
-	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: specify with --address which one other servers should use",
+	return netip.Addr{}, fmt.Errorf("this host has no default route and several addresses, %s: "+
+		"specify with --address which one other servers should use",
 		strings.Join(names, ", "))
 }
 

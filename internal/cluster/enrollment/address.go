@@ -15,7 +15,8 @@ func (e *Enrollment) Readdress(ctx context.Context, address string) error {
 	case address == e.address:
 		return nil
 	case e.opts.ExplicitAddress != "":
-		return fmt.Errorf("this server was started with --address %s, which takes precedence; restart it with --address %s or without the flag",
+		return fmt.Errorf("this server was started with --address %s, which takes precedence; "+
+			"restart it with --address %s or without the flag",
 			e.opts.ExplicitAddress, address)
 	}
 	// Verify that the new address is usable before changing anything.

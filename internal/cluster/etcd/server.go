@@ -150,7 +150,8 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		stopping()
-		return nil, fmt.Errorf("port %d or %d on %s is in use: stop the process that uses it, or choose other ports with --peer-port and --etcd-port",
+		return nil, fmt.Errorf("port %d or %d on %s is in use: "+
+			"stop the process that uses it, or choose other ports with --peer-port and --etcd-port",
 			c.Ports.Peer, c.Ports.Etcd, c.Address)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		stopping()

@@ -77,7 +77,8 @@ func (p *Session) tryOpen(ctx context.Context) error {
 		return err
 	}
 	if c.GetId() != p.Identity.ClusterID {
-		return fmt.Errorf("this server belongs to cluster %s, but its etcd contains cluster %s: restore its data directory, or choose another with --dir",
+		return fmt.Errorf("this server belongs to cluster %s, but its etcd contains cluster %s: "+
+			"restore its data directory, or choose another with --dir",
 			p.Identity.ClusterID, c.GetId())
 	}
 	s, err := store.Servers.Get(ctx, p.Identity.ServerID)

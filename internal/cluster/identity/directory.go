@@ -77,7 +77,8 @@ func (d Dir) Load() (*Server, *pki.Credentials, error) {
 		return nil, nil, fmt.Errorf("%s is corrupt: %w", d.identityFile(), err)
 	}
 	if id.Schema != identitySchema {
-		return nil, nil, fmt.Errorf("directory %s %w: it has layout version %d, but this binary supports %d: install the version of argon that created it, or a newer one",
+		return nil, nil, fmt.Errorf("directory %s %w: it has layout version %d, but this binary supports %d: "+
+			"install the version of argon that created it, or a newer one",
 			d, ErrLayout, id.Schema, identitySchema)
 	}
 	creds, err := d.loadCredentials()
@@ -91,7 +92,8 @@ func (d Dir) Load() (*Server, *pki.Credentials, error) {
 // data must not be overwritten, because it may be the only copy of the cluster's catalog.
 func (d Dir) checkUnconfigured() error {
 	if Exists(d.CatalogData()) && !Exists(d.unfinished()) {
-		return fmt.Errorf("directory %s contains catalog data but no server.json: restore that file, or choose another directory with --dir", d)
+		return fmt.Errorf("directory %s contains catalog data but no server.json: "+
+			"restore that file, or choose another directory with --dir", d)
 	}
 	return nil
 }

@@ -77,7 +77,9 @@ const (
 
 func (s maintenanceStep) String() string {
 	return fmt.Sprintf("%s (%s)",
-		[...]string{"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount"}[s.kind],
+		[...]string{
+			"nothing", "compact", "mark full", "clear full marker", "defragment", "transfer leadership", "disarm", "recount",
+		}[s.kind],
 		s.reason)
 }
 

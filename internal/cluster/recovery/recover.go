@@ -80,7 +80,8 @@ func PrepareRecovery(ctx context.Context, opts RecoverOptions) (_ *Recovery, err
 		return nil, err
 	}
 	if r.id == nil && opts.File == "" {
-		return nil, fmt.Errorf("directory %s does not belong to a cluster server: choose the right one with --dir, or restore a backup with `argon cluster restore`", d)
+		return nil, fmt.Errorf("directory %s does not belong to a cluster server: "+
+			"choose the right one with --dir, or restore a backup with `argon cluster restore`", d)
 	}
 	if err := os.RemoveAll(r.work); err != nil {
 		return nil, fmt.Errorf("remove earlier recovery directory: %w", err)
@@ -112,7 +113,8 @@ func (r *Recovery) read(ctx context.Context) error {
 			return err
 		}
 		if r.id != nil && head.ClusterID != r.id.ClusterID {
-			return fmt.Errorf("%s is a backup of cluster %s (%s), but directory %s belongs to cluster %s (%s): choose another directory with --dir",
+			return fmt.Errorf("%s is a backup of cluster %s (%s), but directory %s belongs to cluster %s (%s): "+
+				"choose another directory with --dir",
 				r.opts.File, head.ClusterName, head.ClusterID, r.dir, r.id.ClusterName, r.id.ClusterID)
 		}
 		return r.useSnapshot(raw, "the backup of "+head.Taken.Format(time.RFC3339))
@@ -142,7 +144,8 @@ func (r *Recovery) read(ctx context.Context) error {
 		r.Skipped = append(r.Skipped, err)
 	}
 	if r.State == nil {
-		return errors.Join(fmt.Errorf("directory %s contains no usable copy of the catalog: try another server, or run `argon cluster restore` with a backup",
+		return errors.Join(fmt.Errorf("directory %s contains no usable copy of the catalog: "+
+			"try another server, or run `argon cluster restore` with a backup",
 			r.dir), errors.Join(r.Skipped...))
 	}
 	return nil
@@ -260,7 +263,8 @@ func (r *Recovery) checkConflicts(s *argonv1.Server) error {
 				s.GetMeta().GetName())
 		}
 		if err := admission.CheckConflicts(s, []*argonv1.Server{other}); err != nil {
-			return fmt.Errorf("the catalog being recovered already has server %s at %s: replace it with --name %s, or specify another --address",
+			return fmt.Errorf("the catalog being recovered already has server %s at %s: "+
+				"replace it with --name %s, or specify another --address",
 				other.GetMeta().GetName(), s.GetAddress(), other.GetMeta().GetName())
 		}
 	}
@@ -275,7 +279,8 @@ func (r *Recovery) nextIncarnation(staged identity.Dir) (*argonv1.Cluster, *pki.
 		former, err = nil, nil
 	}
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key, without which old voters could return and run a second cluster: " +
+		return nil, nil, errors.New("this server was never a voter, so its backup lacks the CA key, " +
+			"without which old voters could return and run a second cluster: " +
 			"recover on a former voter or restore a backup, or add --voters-gone if all voters are destroyed")
 	}
 	if err != nil {
@@ -374,11 +379,13 @@ func (r *Recovery) Losses() []string {
 		lines = append(lines, "app data stored in the cluster: keys, queues and jobs")
 	}
 	if _, err := r.formerCA(); errors.Is(err, catalog.ErrNotFound) {
-		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: a non-voting server's "+
+		lines = append(lines, "cloud-init data, secret values, and the commands and environment variables of workloads: "+
+			"a non-voting server's "+
 			"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *catalogv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
-		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: it still counts as in sync, and may overwrite newer replicas. "+
+		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: "+
+			"it still counts as in sync, and may overwrite newer replicas. "+
 			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
 	}
 	lines = append(lines, r.restoreLosses()...)
@@ -387,7 +394,8 @@ func (r *Recovery) Losses() []string {
 		ownID = r.id.ServerID
 	}
 	if len(r.unfencedWorkloads(ownID)) > 0 {
-		lines = append(lines, "data of workloads that run twice: some workloads are exempt from fencing, so stop or power off all other servers first")
+		lines = append(lines, "data of workloads that run twice: "+
+			"some workloads are exempt from fencing, so stop or power off all other servers first")
 	}
 	if r.id == nil {
 		return append(lines, "data that exists only on servers that do not return")

@@ -77,7 +77,8 @@ func requestReadmission(
 		return nil, nil, err
 	}
 	if res.GetCluster().GetId() != id.ClusterID || res.GetServer().GetMeta().GetId() != id.ServerID {
-		return nil, nil, fmt.Errorf("%s admitted this server under a different identity: remove it with `argon server rm %s`, and upgrade the server at %s",
+		return nil, nil, fmt.Errorf("%s admitted this server under a different identity: "+
+			"remove it with `argon server rm %s`, and upgrade the server at %s",
 			address, res.GetServer().GetMeta().GetName(), address)
 	}
 	return res, key, nil

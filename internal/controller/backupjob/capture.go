@@ -200,7 +200,8 @@ func (j *job) takeSnapshots(ctx context.Context) error {
 	case record.Running(w.Machine) && hardware.Migratable(w.Spec()) && len(w.Data()) == len(w.Volumes):
 		take = j.snapshotWithMemory
 	default:
-		j.warnf("the backup has no memory, because the machine is not running, has an excluded disk, or has hardware whose state cannot be saved")
+		j.warnf("the backup has no memory, because the machine is not running, has an excluded disk, " +
+			"or has hardware whose state cannot be saved")
 	}
 	result, err := take(ctx, w)
 	if err != nil {

@@ -207,9 +207,10 @@ func checkDefinition(kind string, d *catalogv1.BackupDefinition) error {
 		isApp = isApp && s.GetJob().GetTasks() <= math.MaxUint16 && s.GetInstances() == 0 && !s.GetEverywhere()
 	}
 	valid := map[string]bool{
-		catalog.KindCluster:  len(d.GetVolumes()) == 0,
-		catalog.KindVolume:   len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
-		catalog.KindMachine:  d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil && d.GetApp() == nil && len(d.GetVolumes()) > 0,
+		catalog.KindCluster: len(d.GetVolumes()) == 0,
+		catalog.KindVolume:  len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
+		catalog.KindMachine: d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil &&
+			d.GetApp() == nil && len(d.GetVolumes()) > 0,
 		catalog.KindApp:      isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
 		backupplan.KindShare: isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
 	}[kind]

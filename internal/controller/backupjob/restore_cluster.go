@@ -154,11 +154,13 @@ func (r *restorer) restoreNetwork(ctx context.Context, st *catalog.State, saved 
 // only has its name may belong to another tenant (invariant A3).
 func (r *restorer) isSavedProject(st *catalog.State, key string) bool {
 	id := st.ProjectByKey(key).GetMeta().GetId()
-	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), func(p *catalogv1.Project) bool { return p.GetMeta().GetId() == id })
+	hasID := func(p *catalogv1.Project) bool { return p.GetMeta().GetId() == id }
+	return key == "" || slices.ContainsFunc(r.definition.GetProjects(), hasID)
 }
 
 func otherProjectError(name string) error {
-	return fmt.Errorf("project %s is not the project in the backup, so nothing is restored into it: remove it, or restore its backups individually", name)
+	return fmt.Errorf("project %s is not the project in the backup, so nothing is restored into it: "+
+		"remove it, or restore its backups individually", name)
 }
 
 // dropForeignGrants drops the roles and grants in projects that are not the saved ones.

@@ -350,7 +350,8 @@ func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 	case job != nil && job.GetSchedule() == "" && !p.isAwaited(st, app):
 		p.notef("the job is stopped, so that it does not run a second time")
 	case job != nil && p.lacksVolume(st, saved):
-		p.notef("the job is stopped, because it mounts a volume that is not in its backup: starting the job creates that volume empty, unless you restore the volume first")
+		p.notef("the job is stopped, because it mounts a volume that is not in its backup: " +
+			"starting the job creates that volume empty, unless you restore the volume first")
 	case job != nil && job.GetSchedule() == "":
 		p.notef("the job runs again, because another app depends on it")
 		app.Desired = desiredRunning

@@ -33,7 +33,8 @@ var secureOVMF = []firmwareFiles{
 
 type firmwareFiles struct{ code, vars string }
 
-var errNoFirmware = errors.New("UEFI guest firmware not found on this server: install it (Debian: ovmf) or create the machine with --firmware bios")
+var errNoFirmware = errors.New("UEFI guest firmware not found on this server: install it (Debian: " +
+	"ovmf) or create the machine with --firmware bios")
 
 // findFirmware returns the paths of the UEFI firmware installed on this server.
 func findFirmware(m hypervisor.Model) (code, vars string, err error) {

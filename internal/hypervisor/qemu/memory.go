@@ -1,7 +1,6 @@
 package qemu
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +68,10 @@ func (s *saver) close() {
 // rejects the background-snapshot capability, and PrepareSave returns QEMU's reason in the
 // SaveMode.
 func (s *saver) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
-	if err := cmp.Or(s.migrator.resetMigration(ctx), s.monitor.checkMigratable(ctx)); err != nil {
+	if err := s.migrator.resetMigration(ctx); err != nil {
+		return hypervisor.SaveMode{}, err
+	}
+	if err := s.monitor.checkMigratable(ctx); err != nil {
 		return hypervisor.SaveMode{}, err
 	}
 	if err := s.openSpool(ctx); err != nil {

@@ -124,7 +124,8 @@ func (g *guest) Resize(ctx context.Context, to hypervisor.Size) error {
 			m, err = g.monitor.memorySizes(ctx)
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w: the guest has %s of memory; either that memory is in use and cannot be unplugged, or the guest has no virtio-mem driver",
+			return fmt.Errorf("%w: the guest has %s of memory; "+
+				"either that memory is in use and cannot be unplugged, or the guest has no virtio-mem driver",
 				hypervisor.ErrRefused, has)
 		}
 	}

@@ -53,7 +53,8 @@ func Build(ctx context.Context, disk *os.File, c Contents) error {
 		return fmt.Errorf("kernel %s: %w", c.Kernel.File, err)
 	}
 	if needs := int(l.free) + len(ramdisk) + unpackHeadroom; needs > MinMemory {
-		return fmt.Errorf("kernel %s needs %d MiB of memory to start, but machines may have only %d: install a smaller one, such as a cloud kernel",
+		return fmt.Errorf("kernel %s needs %d MiB of memory to start, but machines may have only %d: "+
+			"install a smaller one, such as a cloud kernel",
 			c.Kernel.File, needs/mib, MinMemory/mib)
 	}
 	size, err := filesystemSize(c.Tree)

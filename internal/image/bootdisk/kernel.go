@@ -17,7 +17,8 @@ type Kernel struct {
 }
 
 // ErrNoKernel indicates that no guest kernel is installed.
-var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debian: linux-image-cloud-amd64, Ubuntu: linux-image-virtual, Fedora: kernel-core)")
+var ErrNoKernel = errors.New("no guest kernel on this server: install one (Debian: linux-image-cloud-amd64, Ubuntu: " +
+	"linux-image-virtual, Fedora: kernel-core)")
 
 // FindKernel returns the most recently installed kernel under the first of the given root
 // directories that contains a kernel. Pass "/" to find the kernels that the distribution installed.

@@ -67,7 +67,8 @@ func (m *Machine) domain(domain *chain.File, files chain.Files) (disks []*chain.
 			return nil, err
 		}
 		if base := disk.GetBackingSource(); base != "" && d.SelfContained() {
-			return nil, fmt.Errorf("%s says that %s has the backing file %.200q, but the image header does not name it: add it with `qemu-img rebase -u`",
+			return nil, fmt.Errorf("%s says that %s has the backing file %.200q, but the image header does not name it: "+
+				"add it with `qemu-img rebase -u`",
 				domain.Name(), f.Name(), base)
 		}
 		disks = append(disks, d)

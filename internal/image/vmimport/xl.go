@@ -146,7 +146,8 @@ func (m *Machine) readXL(text string) ([]*definedDisk, error) {
 		return nil, err
 	}
 	if kernel := c.get("kernel"); kernel != "" && !strings.Contains(kernel, "grub") && !strings.Contains(kernel, "hvmloader") {
-		m.note("the kernel %.100q is not imported: unless the disk has its own kernel and grub.cfg, use --kernel, --initrd and --cmdline", kernel)
+		m.note("the kernel %.100q is not imported: "+
+			"unless the disk has its own kernel and grub.cfg, use --kernel, --initrd and --cmdline", kernel)
 	}
 	line := c.get("extra")
 	if root := c.get("root"); root != "" {

@@ -201,7 +201,8 @@ func (c *NICs) ensureBridge(ctx context.Context, nic, bridge string, others []st
 	c.problems[nic] = problem{err.Error(), time.Now()}
 }
 
-var errCutOff = errors.New("lost connectivity after moving the NIC's addresses to a bridge, so the change was rolled back; check whether host firewall rules refer to the NIC")
+var errCutOff = errors.New("lost connectivity after moving the NIC's addresses to a bridge, " +
+	"so the change was rolled back; check whether host firewall rules refer to the NIC")
 
 func (c *NICs) tryBridge(ctx context.Context, nic, bridge string, others []string) error {
 	k, err := c.kernel(nic, bridge)

@@ -62,7 +62,8 @@ func applySpec(st *catalog.State, app *catalogv1.App, spec *argonv1.AppSpec, now
 	}
 	if app.GetSpec().GetSingleton() && !old.GetSingleton() {
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s cannot become a singleton, because an instance on a disconnected server would keep running: remove the app and create it again",
+			"%s cannot become a singleton, because an instance on a disconnected server would keep running: "+
+				"remove the app and create it again",
 			resourceOf(app))
 	}
 	// Scaling an app must not roll out a version of a secret from which the app was rolled back.

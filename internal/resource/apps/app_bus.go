@@ -59,7 +59,8 @@ func appBus(_ *catalog.State, app *catalogv1.App) error {
 	c.Environment = []string{fmt.Sprintf("GOMEMLIMIT=%d", s.GetTemplate().GetMemoryBytes()/100*busMemory)}
 	c.Health = &argonv1.HealthCheck{HttpPath: bus.HealthPath, Port: bus.HealthPort}
 	if overridesBus(given, s) {
-		return resource.Invalidf("%s: a message bus's command, environment, health check, volume name and mount path are fixed: omit them", is)
+		return resource.Invalidf("%s: a message bus's command, environment, health check, "+
+			"volume name and mount path are fixed: omit them", is)
 	}
 	return nil
 }

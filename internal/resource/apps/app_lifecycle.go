@@ -33,7 +33,8 @@ func checkHealth(st *catalog.State, is resource.Object, c *argonv1.Container) er
 	case path != "" && !strings.HasPrefix(path, "/"):
 		return resource.Invalidf("%s: invalid health check path %q (want a path that starts with /)", is, path)
 	case !appplan.HasProbe(h) && appplan.HealthCheck(st, c, false) == nil:
-		return resource.Invalidf("%s: invalid health check: the image has no HEALTHCHECK, so an HTTP, port or command probe is required", is)
+		return resource.Invalidf("%s: invalid health check: "+
+			"the image has no HEALTHCHECK, so an HTTP, port or command probe is required", is)
 	}
 	return nil
 }

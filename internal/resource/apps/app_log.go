@@ -111,8 +111,8 @@ func lookupInstances(ctx context.Context, env *resource.Env, app string, number 
 
 func findInstances(st *catalog.State, app string, number uint32) ([]*catalogv1.Machine, error) {
 	var copies []*catalogv1.Machine
-	if g, ok := resource.ByName(&st.Apps, app); ok {
-		copies = slices.Collect(st.InstancesOf(g.GetMeta().GetId()))
+	if found, ok := resource.ByName(&st.Apps, app); ok {
+		copies = slices.Collect(st.InstancesOf(found.GetMeta().GetId()))
 	} else {
 		for m := range st.Machines.InProject() {
 			if m.GetInstanceOf().GetApp() == app { // this server's view may lack the app and hold only its local instances

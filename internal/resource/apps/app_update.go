@@ -62,7 +62,8 @@ func checkVolumeChange(st *catalog.State, v *catalogv1.Volume, old, want *argonv
 			"%s exists, and its file system cannot be changed to %s: use a new volume", is, fileSystem)
 	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !driver.Satisfies(v, want.GetStorage()):
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s already exists, and an app update cannot change its storage: change its store, class or server labels on the volume first", is).
+			"%s already exists, and an app update cannot change its storage: "+
+				"change its store, class or server labels on the volume first", is).
 			Suggest(resource.Remedy(resource.ActionUpdate, "volume", ""))
 	case size == 0 || size == old.GetSizeBytes():
 		return nil

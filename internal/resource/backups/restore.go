@@ -94,7 +94,8 @@ func currentName(st *catalog.State, b *argonv1.Backup) string {
 func checkDestination(st *catalog.State, to *argonv1.BackupSubject, o *argonv1.RestoreOptions) error {
 	switch kind := to.GetKind(); {
 	case kind == catalog.KindCluster && (to.GetName() != "" || proto.Size(o) > 0):
-		return resource.Invalidf("the cluster's configuration is restored without a name or options: missing objects are created, and existing ones are kept")
+		return resource.Invalidf("the cluster's configuration is restored without a name or options: " +
+			"missing objects are created, and existing ones are kept")
 	case kind == catalog.KindCluster:
 		return nil
 	case kind != catalog.KindMachine && (o.GetLive() || o.GetDiscardMemory()):
@@ -175,7 +176,8 @@ func (s Service) RecoverBackups(ctx context.Context, req *argonv1.RecoverBackups
 func checkRecovery(req *argonv1.RecoverBackupsRequest) error {
 	switch o := req.GetOptions(); {
 	case req.GetDrill() && (o.GetReplace() || o.GetKeepAddresses() || o.GetStopped() || o.GetNetwork() != ""):
-		return resource.Invalidf("a drill starts copies on isolated networks, so it cannot replace or stop workloads, keep their addresses or use another network")
+		return resource.Invalidf("a drill starts copies on isolated networks, so it cannot replace or stop workloads, " +
+			"keep their addresses or use another network")
 	case req.GetStartTimeout().AsDuration() < 0, req.GetStartTimeout() != nil && !req.GetDrill():
 		return resource.Invalidf("a start timeout must be positive, and applies only to a drill")
 	}

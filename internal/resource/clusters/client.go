@@ -99,7 +99,8 @@ func CertificateWarnings(st *catalog.State, now time.Time) (w []apiview.Warning)
 			what = "expired"
 		}
 		w = append(w, apiview.About("certificate-expiry", s,
-			record.Hintf("the certificate of server %s %s on %s: the server renews it automatically while it is running and can reach a voter; check its log",
+			record.Hintf("the certificate of server %s %s on %s: "+
+				"the server renews it automatically while it is running and can reach a voter; check its log",
 				s.GetMeta().GetName(), what, end.AsTime().UTC().Format(time.DateOnly))))
 	}
 	return w

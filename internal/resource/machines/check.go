@@ -30,7 +30,8 @@ func CheckPorts(machine string, ports []*argonv1.PublishedPort) error {
 		port := record.FormatPort(p.GetClusterPort(), p.GetUdp())
 		bound := record.PortAddress(p)
 		if p.GetAddress() != "" && !validPortAddress(bound) {
-			return resource.Invalidf("machine %s: port %s: invalid address %.50q (want a server's IP address, 127.0.0.1, ::1, 0.0.0.0 or ::)",
+			return resource.Invalidf("machine %s: port %s: "+
+				"invalid address %.50q (want a server's IP address, 127.0.0.1, ::1, 0.0.0.0 or ::)",
 				machine, port, p.GetAddress())
 		}
 		if slices.ContainsFunc(seen[port], func(a netip.Addr) bool { return network.Binds(a, bound) || network.Binds(bound, a) }) {

@@ -383,7 +383,8 @@ func (s Service) CloneMachine(ctx context.Context, req *argonv1.CloneMachineRequ
 // cloneNotes returns warnings for a clone that resumes from a checkpoint. They describe the state
 // that the clone shares with its source machine.
 func cloneNotes(req *argonv1.CloneMachineRequest, clone *catalogv1.Machine) []string {
-	random := "the clone's kernel reseeds its random number generator if it supports vmgenid, but running programs may share random state with the source: do not generate keys until the clone has rebooted"
+	random := "the clone's kernel reseeds its random number generator if it supports vmgenid, but running programs may " +
+		"share random state with the source: do not generate keys until the clone has rebooted"
 	if clone.GetRun().GetGenerationId() == "" {
 		random = "the clone shares its random number generator state with the source: do not generate keys until the clone has rebooted"
 	}

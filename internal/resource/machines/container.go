@@ -38,7 +38,8 @@ func CheckMounts(is resource.Object, volumes []*argonv1.AppVolume) error {
 			return resource.Invalidf("%s: volume %s: invalid mount path %q (want an absolute directory path such as /data)",
 				is, v.GetName(), v.GetPath())
 		case strings.Contains(at, ":"):
-			return resource.Invalidf("%s: volume %s: mount path %q contains a colon: remove options such as :ro and :rw, and set readOnly for a read-only mount",
+			return resource.Invalidf("%s: volume %s: mount path %q contains a colon: "+
+				"remove options such as :ro and :rw, and set readOnly for a read-only mount",
 				is, v.GetName(), v.GetPath())
 		case !validSubPath(v.GetSubPath()):
 			return resource.Invalidf("%s: volume %s: invalid sub-path %.60q (want a relative path inside the volume, at most %d bytes)",
@@ -47,7 +48,8 @@ func CheckMounts(is resource.Object, volumes []*argonv1.AppVolume) error {
 			return resource.Invalidf("%s: duplicate volume %s has different settings: specify them only in its first mount",
 				is, v.GetName())
 		case seen[at]:
-			return resource.Invalidf("%s: volume %s: duplicate mount path %s: choose another path, or unmount the other volume with --remove-volume %[3]s",
+			return resource.Invalidf("%s: volume %s: duplicate mount path %s: "+
+				"choose another path, or unmount the other volume with --remove-volume %[3]s",
 				is, v.GetName(), at)
 		case v.GetSizeBytes()%resource.MiB != 0 || v.GetSizeBytes() > volume.MaxSize:
 			return resource.Invalidf("%s: volume %s: invalid size of %d bytes (want whole MiB, at most %s)",
@@ -125,7 +127,8 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 		case use.GetPath() != "" && (!path.IsAbs(use.GetPath()) || use.GetPath() == "/"):
 			return resource.Invalidf("%s: secret %s: %.30q is not an absolute file path", is, use.GetName(), use.GetPath())
 		case strings.Contains(use.GetPath(), ":"):
-			return resource.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; secret files are always read-only",
+			return resource.Invalidf("%s: secret %s: path %.60q contains a colon: remove options such as :ro; "+
+				"secret files are always read-only",
 				is, use.GetName(), use.GetPath())
 		case seen[where]:
 			return resource.Invalidf("%s: %s is already in use and cannot also hold secret %s", is, where, use.GetName())

@@ -33,7 +33,8 @@ func checkPlaceable(l *placement.Ledger, m *catalogv1.Machine) error {
 	}
 	if on := m.GetRun().GetStartOn(); on != "" && at != on {
 		return resource.Errorf(resource.ReasonNoCapacity,
-			"%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: choose another server, or let the cluster choose",
+			"%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: "+
+				"choose another server, or let the cluster choose",
 			subject(m), resource.ServerName(l.State(), on))
 	}
 	return nil

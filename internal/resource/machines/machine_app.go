@@ -77,7 +77,8 @@ func checkMachineApp(st *catalog.State, m *catalogv1.Machine) error {
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
 	}
 	if c != nil && !proto.Equal(c, only) {
-		return resource.Invalidf("%s: only command, arguments, environment, user, working directory and secrets can be set; other settings apply only to apps in containers", is)
+		return resource.Invalidf("%s: only command, arguments, environment, user, "+
+			"working directory and secrets can be set; other settings apply only to apps in containers", is)
 	}
 	var volumes []*argonv1.AppVolume
 	for _, mount := range c.GetMounts() {

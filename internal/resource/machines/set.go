@@ -77,7 +77,10 @@ func planUpdate(ctx context.Context, w standard.Write, shown, m *catalogv1.Machi
 			return err
 		}
 	}
-	if err := cmp.Or(planShareMounts(old, m), checkResize(st, old, m), checkSchedulingChange(w.Env.Ledgers, st, old, m)); err != nil {
+	if err := planShareMounts(old, m); err != nil {
+		return err
+	}
+	if err := cmp.Or(checkResize(st, old, m), checkSchedulingChange(w.Env.Ledgers, st, old, m)); err != nil {
 		return err
 	}
 	w.Report.PendingRestart = apiview.PendingRestart(old, m)

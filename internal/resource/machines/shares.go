@@ -20,7 +20,8 @@ var validSharePath = regexp.MustCompile(`^(/[A-Za-z0-9_.@+=-]+)+$`)
 // CheckSharePath validates the path at which a workload or a server mounts a share.
 func CheckSharePath(is resource.Object, share, at string) error {
 	if clean := path.Clean(at); !validSharePath.MatchString(clean) || len(clean) > 255 {
-		return resource.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, of letters, digits and _.@+=-)",
+		return resource.Invalidf("%s: share %s: invalid mount path %.60q (want an absolute path such as /data, "+
+			"of letters, digits and _.@+=-)",
 			is, share, at)
 	}
 	return nil
@@ -75,7 +76,8 @@ func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) 
 	})
 	for _, use := range s.GetShares() {
 		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
-			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: mount it elsewhere, and put a symlink in the share",
+			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: "+
+				"mount it elsewhere, and put a symlink in the share",
 				is, paths[i], use.GetName())
 		}
 	}
@@ -93,13 +95,15 @@ func planShareMounts(old, m *catalogv1.Machine) error {
 		case use.GetPath() == "":
 		case old != nil && !slices.ContainsFunc(old.GetSpec().GetShares(), mounted):
 			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s exists, and cloud-init mounts shares only at the first boot: grant access to share %s without a path, and mount it in the guest",
+				"%s exists, and cloud-init mounts shares only at the first boot: "+
+					"grant access to share %s without a path, and mount it in the guest",
 				is, use.GetName())
 		case s.GetContainer() != nil:
 			return resource.Errorf(resource.ReasonUnsuitable,
 				"%s is built from a container image and cannot mount share %s: run the image as an app", is, use.GetName())
 		case seed.SetsMounts(s.GetCloudInit().GetUserData()):
-			return resource.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: create the machine without the share, allow it access, and list the share in the user data",
+			return resource.Invalidf("%s: the user data has a mounts key, which would replace the mount of share %s: "+
+				"create the machine without the share, allow it access, and list the share in the user data",
 				is, use.GetName())
 		case s.GetCloudInit() == nil && old == nil:
 			s.CloudInit = &argonv1.CloudInit{Revision: 1}
@@ -111,5 +115,6 @@ func planShareMounts(old, m *catalogv1.Machine) error {
 // reachesShare reports whether a workload has a NIC in a share's network.
 func reachesShare(s *argonv1.MachineSpec, share *catalogv1.App) bool {
 	network := sharerecord.NetworkID(share.GetSpec().GetTemplate())
-	return slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network })
+	inNetwork := func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network }
+	return share != nil && slices.ContainsFunc(s.GetNetworks(), inNetwork)
 }

@@ -107,7 +107,8 @@ func checkHardware(s *argonv1.MachineSpec) error {
 	case s.GetSystemUuid() != "" && !strings.EqualFold(hypervisor.ParseUUID(s.GetSystemUuid()), s.GetSystemUuid()):
 		return fmt.Errorf("invalid system UUID %.60q (want 8-4-4-4-12 hex digits, not all 0 or all f)", s.GetSystemUuid())
 	case most != 0 && hardware.Plain(s.GetModel()):
-		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: to disable hot-plug, use --max-memory 0")
+		return errors.New("memory hot-plug requires virtio, which this machine's hardware model lacks: " +
+			"to disable hot-plug, use --max-memory 0")
 	}
 	return hardware.Check(s.GetModel())
 }

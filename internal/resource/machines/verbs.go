@@ -125,7 +125,8 @@ func (s Service) CopyMachine(ctx context.Context, req *argonv1.CopyMachineReques
 	}
 	ports := record.Hint("no ports are published for it", resource.Remedy(resource.ActionPublishPort, "machine", name))
 	notes := []string{
-		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, SSH host keys and static addresses",
+		fmt.Sprintf("its disks have the same contents as those of %s, including the hostname, machine ID, "+
+			"SSH host keys and static addresses",
 			source),
 		ports.GetText(),
 	}

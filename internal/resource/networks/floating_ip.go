@@ -167,7 +167,8 @@ func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *catalogv1.Machin
 		n := st.Networks.Get(i.GetNetworkId())
 		switch {
 		case n == nil:
-			return fmt.Sprintf("machine %s has no known address to which %s could be forwarded: it must be in a network whose addresses Argon manages",
+			return fmt.Sprintf("machine %s has no known address to which %s could be forwarded: "+
+				"it must be in a network whose addresses Argon manages",
 				m.GetMeta().GetName(), ip)
 		case n.GetSpec().GetOverlay().GetIsolated():
 			return fmt.Sprintf("machine %s is in network %s, which is isolated", m.GetMeta().GetName(), n.GetMeta().GetName())

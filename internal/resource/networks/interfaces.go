@@ -165,7 +165,8 @@ func addresses(st *catalog.State, m *catalogv1.Machine, n *catalogv1.Network, as
 		return otherApp(st, is.Name, st.AppsWithAddress(n.GetMeta().GetId(), a.String()))
 	}
 	if n.GetSpec().GetBridged() != nil && len(record.Subnets(n)) == 0 && len(asked) > 0 {
-		return nil, resource.Invalidf("%s: network %s does not assign addresses: the machine must use the external DHCP server or a static configuration", is, of)
+		return nil, resource.Invalidf("%s: network %s does not assign addresses: "+
+			"the machine must use the external DHCP server or a static configuration", is, of)
 	}
 	rest := slices.Clone(asked)
 	for _, p := range record.Subnets(n) {

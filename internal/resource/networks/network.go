@@ -153,7 +153,8 @@ func ParseSubnets(network string, subnets []string) (list []netip.Prefix, err er
 			return nil, resource.Invalidf("network %s: %w", network, err)
 		}
 		if i := slices.IndexFunc(list, func(o netip.Prefix) bool { return o.Addr().Is4() == p.Addr().Is4() }); i >= 0 {
-			return nil, resource.Invalidf("network %s: %s and %s have the same address family: specify one IPv4 subnet, one IPv6 subnet, or one of each",
+			return nil, resource.Invalidf("network %s: %s and %s have the same address family: "+
+				"specify one IPv4 subnet, one IPv6 subnet, or one of each",
 				network, list[i], p)
 		}
 		list = append(list, p)

@@ -76,7 +76,8 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 		return nil, err
 	}
 	if lines, err = adoptReplicas(ctx, env, serverID, disk); err != nil {
-		return nil, fmt.Errorf("disk %s is attached, but not all of its replicas are adopted (reassigned to this server); repeat the command: %w",
+		return nil, fmt.Errorf("disk %s is attached, "+
+			"but not all of its replicas are adopted (reassigned to this server); repeat the command: %w",
 			disk.GetDisk(), err)
 	}
 	disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
@@ -189,7 +190,8 @@ func (a adoption) checkOwner(disk *argonv1.AddDiskResponse) error {
 		return nil
 	}
 	if a.confined() && len(disk.GetReplicas()) > 0 && !disk.GetAttached() {
-		return fmt.Errorf("the disk holds another server's replicas, and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote",
+		return fmt.Errorf("the disk holds another server's replicas, "+
+			"and server %s never votes and is not trusted to adopt them: add the disk to a server that may vote",
 			resource.ServerName(a.st, a.serverID))
 	}
 	owner := a.st.Servers.Get(label.GetServerId())

@@ -138,7 +138,8 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	switch {
 	case len(local) > 0:
 		return resource.Errorf(resource.ReasonWouldLoseData,
-			"%s: %s and cannot be moved: remove the volumes that are not needed, or stop the server process and discard its data with --force",
+			"%s: %s and cannot be moved: "+
+				"remove the volumes that are not needed, or stop the server process and discard its data with --force",
 			resource.Object{Kind: "server", Name: name}, isLocal(local))
 	case len(machines) > 0 && alive:
 		return resource.Errorf(resource.ReasonInUse, "%s runs %s, so the server cannot be removed",

@@ -94,10 +94,14 @@ func (c Collector) addServer(
 	}
 	for m, err := range c.diagnostics(ctx, req) {
 		if err != nil {
-			return cmp.Or(ctx.Err(), stream.Send(&response{Missing: b.AddMissing("server "+server, err.Error())}), flush())
+			sendErr := stream.Send(&response{Missing: b.AddMissing("server "+server, err.Error())})
+			return cmp.Or(ctx.Err(), sendErr, flush())
 		}
 		if m.GetFile() != file {
-			if err := cmp.Or(flush(), stream.Send(&response{Progress: "server " + server + ": " + m.GetFile()})); err != nil {
+			if err := flush(); err != nil {
+				return err
+			}
+			if err := stream.Send(&response{Progress: "server " + server + ": " + m.GetFile()}); err != nil {
 				return err
 			}
 			file, data = m.GetFile(), nil

@@ -51,7 +51,8 @@ func claimStore(st *catalog.State, txn *catalog.Txn, volume, name string, replic
 	case !ok:
 		return resource.NotFound(catalog.KindStore, name)
 	case replicas != 0 || constraints != nil:
-		return resource.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; Ceph places the data of store %s",
+		return resource.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; "+
+			"Ceph places the data of store %s",
 			volume, name)
 	case store.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "volume %s: %s is being removed", volume, is)

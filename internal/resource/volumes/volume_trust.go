@@ -52,7 +52,8 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 	parent, isClone := resource.ByName(&st.Volumes, want.Parent)
 	switch {
 	case want.trust && want.Image == "" && !isClone:
-		return 0, resource.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; an empty volume is trusted already",
+		return 0, resource.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; "+
+			"an empty volume is trusted already",
 			want.Name)
 	case want.trust:
 		return argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, nil

@@ -21,7 +21,7 @@ func testState(t *testing.T) *catalog.State {
 			container {export {allow {cidr: "10.0.0.0/8"} allow {cidr: "10.1.0.0/16" read_only: true} allow {cidr: "10.0.0.4"}}}}`,
 		"dev": `assignment {server_id: "b"} spec {shares {name: "home" path: "/a" read_only: true} shares {name: "home"}
 			networks {network_id: "n" addresses: "10.0.0.3"} networks {network_id: "other" addresses: "10.9.0.3"}}`,
-		"web-1":    `instance_of {app: "web"} spec {shares {name: "home" path: "/www" read_only: true} networks {network_id: "n" addresses: "10.0.0.4"}}`,
+		"web-1":    `instance_of {app: "web" app_id: "web"} spec {shares {name: "home" path: "/www" read_only: true} networks {network_id: "n" addresses: "10.0.0.4"}}`,
 		"stranger": `spec {shares {name: "gone" path: "/x"} networks {network_id: "n" addresses: "10.0.0.5"}}`,
 	} {
 		m := &catalogv1.Machine{}
@@ -30,6 +30,7 @@ func testState(t *testing.T) *catalog.State {
 		}
 		st.Machines.Put(name, m)
 	}
+	st.Apps.Put("web", &catalogv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
 	return st.Relink()
 }
 

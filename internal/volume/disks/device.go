@@ -109,7 +109,8 @@ func probeDevice(ctx context.Context, path string) (size int64, argonID string, 
 	if len(types) > 0 && argonID == "" {
 		// The operator may have created this file system and stored replicas on it, so the error
 		// never suggests erasing the device.
-		return 0, "", fmt.Errorf("device contains %s, and Argon formats only empty devices: if it holds Argon data, mount it and add the directory that contains \"volumes\"",
+		return 0, "", fmt.Errorf("device contains %s, and Argon formats only empty devices: "+
+			"if it holds Argon data, mount it and add the directory that contains \"volumes\"",
 			strings.Join(slices.Compact(types), ", "))
 	}
 	size, err = f.Seek(0, io.SeekEnd)

@@ -145,7 +145,8 @@ func (d *Disk) find() (device uint64, own bool, err error) {
 }
 
 func (d *Disk) markUnmounted() {
-	d.MarkMissing(fmt.Sprintf("the disk is no longer mounted: mount it and restart the server or, if it is permanently gone, delete %s before restarting",
+	d.MarkMissing(fmt.Sprintf("the disk is no longer mounted: "+
+		"mount it and restart the server or, if it is permanently gone, delete %s before restarting",
 		d.mark))
 }
 

@@ -120,7 +120,8 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 		Class: cmp.Or(class, label.GetClass()),
 	}
 	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.entry.ID == a.ID && disk.used }) {
-		return nil, fmt.Errorf("the disk has the same ID as disk %s, which has been in use since this server started: to add the same disk again, restart the server", a.Name)
+		return nil, fmt.Errorf("the disk has the same ID as disk %s, which has been in use since this server started: "+
+			"to add the same disk again, restart the server", a.Name)
 	}
 	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil {
 		// Ignore cancellation, because the next attempt would reject a partly created file system.

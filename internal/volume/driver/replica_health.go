@@ -66,7 +66,8 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 		return unavailable, record.Hint("no replica is in sync",
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", name, "stale"))
 	case alive == 0 && len(bad) > 0:
-		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: repair or reconnect that disk; it holds the only current data",
+		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: "+
+			"repair or reconnect that disk; it holds the only current data",
 			strings.Join(slices.Concat(bad, away), ", "))
 	case alive == 0 && !slices.ContainsFunc(record.InSyncSet(v), func(r *argonv1.Replica) bool { return st.Servers.Has(r.GetServerId()) }):
 		return unavailable, record.Hint("in sync only on a server that was removed",

@@ -240,7 +240,8 @@ func (a *attachment) Status() *argonv1.PrimaryStatus {
 	case a.waitingForSpace > 0:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_FULL, "the server's disk is full: free up space on it"
 	case a.failed != nil:
-		st.Detail = "but the server's disk failed: writes are rejected and some may be lost; after repairing the disk, restart the workload that uses the volume"
+		st.Detail = "but the server's disk failed: writes are rejected and some may be lost; " +
+			"after repairing the disk, restart the workload that uses the volume"
 	case !chans.IsClosed(a.opened) && a.openErr != nil:
 		st.Condition, st.Detail = argonv1.VolumeCondition_VOLUME_CONDITION_WAITING, fmt.Sprintf("for the volume file: %v", a.openErr)
 	case !chans.IsClosed(a.opened):

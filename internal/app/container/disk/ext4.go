@@ -36,7 +36,8 @@ func (d *Disk) readExt4Superblock() (ext4Superblock, error) {
 	}
 	s := ext4Superblock(b.head[1024:2048])
 	if s.hasExternalJournal() {
-		return nil, errors.New("ext4 with an external journal is not supported; remove the journal with `tune2fs -O ^has_journal` in a machine")
+		return nil, errors.New("ext4 with an external journal is not supported; " +
+			"remove the journal with `tune2fs -O ^has_journal` in a machine")
 	}
 	return s, nil
 }

@@ -67,7 +67,8 @@ func checkExecutable(path, architecture string) error {
 			}
 		}
 		if p.Type == elf.PT_INTERP {
-			return errors.New("executable needs shared libraries; link it statically (Go: CGO_ENABLED=0), or build an image that includes them")
+			return errors.New("executable needs shared libraries; link it statically (Go: " +
+				"CGO_ENABLED=0), or build an image that includes them")
 		}
 	}
 	return nil

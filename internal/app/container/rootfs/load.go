@@ -239,7 +239,8 @@ func scan(file string) (tarFiles, error) {
 			return t, checkTrailer(f, dataEnd)
 		}
 		if dataEnd == 0 && err != nil {
-			return t, errors.New("unrecognized image format; use a `docker save` archive, an OCI layout, an executable, or a tarball or directory of files")
+			return t, errors.New("unrecognized image format; " +
+				"use a `docker save` archive, an OCI layout, an executable, or a tarball or directory of files")
 		}
 		if err != nil {
 			return t, fmt.Errorf("damaged image: %w", err)

@@ -7,7 +7,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-var errCredentials = errors.New("missing or invalid credentials (want ACCESS_KEY:SECRET_KEY, or lines that set only AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN)")
+var errCredentials = errors.New("missing or invalid credentials (want ACCESS_KEY:SECRET_KEY, " +
+	"or lines that set only AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN)")
 
 // parseCredentials also accepts a shell script that exports the variables, and an AWS credentials file
 // with one profile.

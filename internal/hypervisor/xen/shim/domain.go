@@ -148,7 +148,8 @@ func (s *shim) checkBootLoader() error {
 		s.console.watchBootLoader(false)
 		return nil
 	}
-	return fmt.Errorf("PV GRUB could not boot the disk: it needs /boot/grub/grub.cfg and a kernel that supports Xen mode %s; see the console log",
+	return fmt.Errorf("PV GRUB could not boot the disk: "+
+		"it needs /boot/grub/grub.cfg and a kernel that supports Xen mode %s; see the console log",
 		record.FormatEnum(s.config.Spec.Model.XenMode))
 }
 

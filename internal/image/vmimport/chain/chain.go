@@ -125,7 +125,8 @@ func (all Files) Disks(known []*Disk) ([]*Disk, error) {
 			return nil, failed[i]
 		}
 		if slices.ContainsFunc(known, func(d *Disk) bool { return found[i].Uses(d.File) }) {
-			return nil, fmt.Errorf("%s is newer than the disk in the machine's configuration, which is out of date: export the configuration again",
+			return nil, fmt.Errorf("%s is newer than the disk in the machine's configuration, which is out of date: "+
+				"export the configuration again",
 				f.Name())
 		}
 		disks = append(disks, found[i])

@@ -94,7 +94,8 @@ func (c *converter) expose(files []*File) (unmount func(), err error) {
 	}
 	paths, unmount, err := diskfs.Mount(c.box.Group(), contents)
 	if err != nil {
-		return nil, fmt.Errorf("share the disk's files with qemu-img through FUSE: %w: load the fuse module, or run this command as a user other than root", err)
+		return nil, fmt.Errorf("share the disk's files with qemu-img through FUSE: %w: "+
+			"load the fuse module, or run this command as a user other than root", err)
 	}
 	for i, f := range files {
 		c.paths[f] = paths[i]

@@ -48,7 +48,8 @@ func ParseSubject(text, project string) (*argonv1.BackupSubject, error) {
 		kind = catalog.KindMachine
 	}
 	if !slices.Contains([]string{catalog.KindMachine, catalog.KindApp, KindShare, catalog.KindVolume}, kind) || name == "" {
-		return nil, resource.Invalidf("invalid backup subject %.80q (want machine/NAME, app/NAME, share/NAME, volume/NAME or cluster)", text)
+		return nil, resource.Invalidf("invalid backup subject %.80q (want machine/NAME, app/NAME, share/NAME, "+
+			"volume/NAME or cluster)", text)
 	}
 	return &argonv1.BackupSubject{Kind: kind, Name: name, Project: project}, resource.CheckName(kind, name)
 }
