@@ -40,6 +40,9 @@ const (
 // ProjectHeader is the HTTP header that names the project of a call.
 const ProjectHeader = "Argon-Project"
 
+// TaskHeader is the response header that names each task which a unary call has started and which continues after it.
+const TaskHeader = "Argon-Task"
+
 // Options selects the server to connect to. Set either Socket, or Address and Credentials.
 type Options struct {
 	// Socket is the path of a server's admin socket. See [SocketPath].

@@ -110,7 +110,17 @@ func At(m proto.Message, path string) (f protoreflect.FieldDescriptor, v protore
 func EqualAt(a, b proto.Message, path string) bool {
 	f, inA := At(a, path)
 	_, inB := At(b, path)
-	return f != nil && inA.Equal(inB)
+	return f != nil && inA.Equal(inB) && (!f.HasOptionalKeyword() || HasAt(a, path) == HasAt(b, path))
+}
+
+// HasAt reports whether the field at a path of m, which must exist, is populated.
+func HasAt(m proto.Message, path string) bool {
+	f, _ := At(m, path)
+	if i := strings.LastIndex(path, "."); i >= 0 {
+		_, parent := At(m, path[:i])
+		return parent.Message().Has(f)
+	}
+	return m.ProtoReflect().Has(f)
 }
 
 // Matches reports whether the field at a path of m has one of the values. The field must be a scalar, or a list of

@@ -77,7 +77,7 @@ func read(t *testing.T, text string) *Document {
 func TestCompare(t *testing.T) {
 	have := &argonv1.App{
 		Meta: &argonv1.Meta{Name: "web", Labels: map[string]string{"role": "web"}},
-		Spec: &argonv1.AppSpec{Instances: 2, Volumes: []*argonv1.AppVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Template: &argonv1.MachineSpec{
+		Spec: &argonv1.AppSpec{Instances: new(uint32(2)), Volumes: []*argonv1.AppVolume{{Name: "a", Path: "/a", SizeBytes: 1 << 30}}, Template: &argonv1.MachineSpec{
 			MemoryBytes: 256 << 20, Container: &argonv1.Container{
 				ImageId: "app", Environment: []string{"A=1"}, Health: &argonv1.HealthCheck{Port: 80},
 				Secrets: []*argonv1.SecretRef{{Name: "key", Path: "/run/secrets/key", Version: 3}},

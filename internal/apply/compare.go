@@ -83,7 +83,7 @@ func compare(present map[string]any, want, have protoreflect.Message, in fieldPa
 		case isMessage(f) && (have.Has(f) || schema.MeansUnset(h.Message())):
 			one, _ := inside.(map[string]any)
 			compare(one, w.Message(), h.Message(), at.join(".", "."), differs)
-		case isMessage(f) || !schema.Satisfies(f, h, w), at.inList && f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
+		case isMessage(f) || !schema.Satisfies(f, h, w), f.HasOptionalKeyword() && want.Has(f) != have.Has(f):
 			differs(Change{at.field, at.mask, at.path, show(f, h, have.Has(f)), show(f, w, true)})
 		}
 	}
@@ -190,25 +190,50 @@ func merge(present map[string]any, want, have protoreflect.Message) {
 	}
 }
 
-// mergeList replaces the resource's current list, "have", with the document's list, "want". A new
-// element matches a current element if their key fields are equal, regardless of position. A new
-// element inherits from its match any fields that the document omits.
+// mergeList replaces the resource's list, "have", with the document's list, "want". An element inherits the fields that
+// the document omits from the current element that matches it.
 func mergeList(present []any, want, have protoreflect.List) {
-	var existing []protoreflect.Message
-	for i := range have.Len() {
-		existing = append(existing, have.Get(i).Message())
+	for i, old := range matchElements(want, have) {
+		fields, _ := present[i].(map[string]any)
+		merge(fields, want.Get(i).Message(), old)
+		want.Set(i, protoreflect.ValueOfMessage(old))
 	}
 	have.Truncate(0)
 	for i := range want.Len() {
-		element := want.Get(i).Message()
-		if j := slices.IndexFunc(existing, func(old protoreflect.Message) bool { return sameKeys(element, old) }); j >= 0 {
-			fields, _ := present[i].(map[string]any)
-			merge(fields, element, existing[j])
-			element = existing[j]
-			existing = slices.Delete(existing, j, j+1)
-		}
-		have.Append(protoreflect.ValueOfMessage(element))
+		have.Append(want.Get(i))
 	}
+}
+
+// matchElements maps positions in "want" to the elements of "have" with the same keys. If several have the same keys,
+// as two mounts of one volume do, the most similar elements are paired first.
+func matchElements(want, have protoreflect.List) map[int]protoreflect.Message {
+	type pair struct{ wanted, had, similarity int }
+	var pairs []pair
+	for i := range want.Len() {
+		for j := range have.Len() {
+			if w, h := want.Get(i).Message(), have.Get(j).Message(); sameKeys(w, h) {
+				pairs = append(pairs, pair{i, j, similarity(w, h)})
+			}
+		}
+	}
+	slices.SortStableFunc(pairs, func(a, b pair) int { return b.similarity - a.similarity })
+	matches, taken := map[int]protoreflect.Message{}, map[int]bool{}
+	for _, p := range pairs {
+		if matches[p.wanted] == nil && !taken[p.had] {
+			matches[p.wanted], taken[p.had] = have.Get(p.had).Message(), true
+		}
+	}
+	return matches
+}
+
+// similarity counts the strings that two elements have in common. Sizes and flags do not tell elements apart.
+func similarity(want, have protoreflect.Message) (n int) {
+	for f, v := range want.Range {
+		if f.Kind() == protoreflect.StringKind && schema.Satisfies(f, have.Get(f), v) {
+			n++
+		}
+	}
+	return n
 }
 
 func sameKeys(a, b protoreflect.Message) bool {
@@ -220,21 +245,24 @@ func sameKeys(a, b protoreflect.Message) bool {
 // omitClusterFields excludes from comparison the fields whose values the cluster chooses. It
 // deletes them from the "present" map, which holds the fields that a document sets. prefix is the
 // path of m within the request.
-func omitClusterFields(kind string, present map[string]any, m protoreflect.Message, prefix string) {
+func (d *Document) omitClusterFields(present map[string]any, m protoreflect.Message, prefix string) {
 	for name, inside := range present {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
-		computed := schema.IsComputed(f) || slices.Contains(kindNamed(kind).GetComputed(), prefix+name)
-		createOnly := schema.IsCreateOnly(f) || slices.Contains(kindNamed(kind).GetCreateOnly(), prefix+name)
+		computed := schema.IsComputed(f) || slices.Contains(kindNamed(d.Kind).GetComputed(), prefix+name)
+		createOnly := schema.IsCreateOnly(f) || slices.Contains(kindNamed(d.Kind).GetCreateOnly(), prefix+name)
 		switch {
-		case schema.IsOutputOnly(f), createOnly, computed && isZero(m, f):
+		case schema.IsOutputOnly(f), createOnly, d.directives.Replace && (computed || schema.IsSecret(f)) && isZero(m, f):
 			delete(present, name)
+		case computed && isZero(m, f):
+			delete(present, name)
+			d.leftToCluster = append(d.leftToCluster, prefix+name)
 		case isMessage(f):
 			fields, _ := inside.(map[string]any)
-			omitClusterFields(kind, fields, m.Get(f).Message(), prefix+name+".")
+			d.omitClusterFields(fields, m.Get(f).Message(), prefix+name+".")
 		case f.IsList() && f.Message() != nil:
 			for i, element := range inside.([]any) {
 				fields, _ := element.(map[string]any)
-				omitClusterFields(kind, fields, m.Get(f).List().Get(i).Message(), prefix+name+".")
+				d.omitClusterFields(fields, m.Get(f).List().Get(i).Message(), prefix+name+".")
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -25,7 +26,12 @@ const ConvertedSuffix = " (converted)"
 // isComposeService reports whether a document was converted from a service. An export of the
 // resulting app has the label too, but not the directive.
 func (d *Document) isComposeService() bool {
-	return d.directives.Replace && d.Request.GetMeta().GetLabels()[ComposeProjectLabel] != ""
+	return d.Kind == catalog.KindApp && d.directives.Replace && d.Request.GetMeta().GetLabels()[ComposeProjectLabel] != ""
+}
+
+func (d *Document) isIdleComposeService() bool {
+	s := schema.Wrap(d.Request).GetApp().GetSpec()
+	return d.isComposeService() && s.Instances != nil && s.GetInstances() == 0
 }
 
 // explainComposeConflict corrects the advice for a port or a volume that belongs to a former service.
@@ -121,15 +127,16 @@ func (p *State) dropBridgedAliases(desired []*Document) (warnings []string) {
 }
 
 // composeStateChanges returns the reasons to update an existing Compose service whose spec may be
-// unchanged: it is not running, or a rollback has left it with an old version of a config.
+// unchanged: its only run has failed, or a rollback has left it with an old version of a config.
 func (p *State) composeStateChanges(d *Document) (changes []Change) {
 	if !d.isComposeService() {
 		return nil
 	}
-	if isHalted(p.resources[d.Object].(*argonv1.App)) {
+	app := p.resources[d.Object].(*argonv1.App)
+	if hasFinished(app) && app.GetStatus().GetFailed() > 0 {
 		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
 	}
-	for _, use := range p.resources[d.Object].(*argonv1.App).GetSpec().GetTemplate().GetContainer().GetSecrets() {
+	for _, use := range app.GetSpec().GetTemplate().GetContainer().GetSecrets() {
 		s, _ := p.resources[object(catalog.KindSecret, use.GetName())].(*argonv1.Secret)
 		if latest := s.GetStatus().GetVersion(); use.GetVersion() < latest {
 			changes = append(changes, Change{

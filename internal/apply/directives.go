@@ -7,18 +7,16 @@ import (
 	"slices"
 
 	"go.yaml.in/yaml/v2"
-	"google.golang.org/protobuf/proto"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
-	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // Directives are the keys of a document that control how it is applied. They are not part of the
 // resource.
 type Directives struct {
-	// Replace resets the fields of an app's spec that the document omits.
+	// Replace resets the fields of the spec that the document omits.
 	Replace bool
 	// External requires the resource to exist. It is never created, changed or removed.
 	External bool
@@ -30,7 +28,7 @@ const (
 )
 
 // takeDirectives removes the directives from a document's fields and returns them.
-func takeDirectives(kind string, fields map[string]any) (d Directives, err error) {
+func takeDirectives(fields map[string]any) (d Directives, err error) {
 	for key, flag := range map[string]*bool{keyReplace: &d.Replace, keyExternal: &d.External} {
 		if value, ok := fields[key]; ok {
 			if *flag, err = boolValue(value, key); err != nil {
@@ -39,10 +37,7 @@ func takeDirectives(kind string, fields map[string]any) (d Directives, err error
 			delete(fields, key)
 		}
 	}
-	switch {
-	case d.Replace && kind != catalog.KindApp:
-		return d, errors.New("replace applies only to apps")
-	case d.External && (d.Replace || len(fields) > 1):
+	if d.External && (d.Replace || len(fields) > 1) {
 		return d, errors.New("an external resource has only a kind and a name")
 	}
 	return d, nil
@@ -78,7 +73,7 @@ func allFields(m protoreflect.Message) map[string]any {
 func Encode(request schema.Object, d Directives) ([]byte, error) {
 	i := slices.IndexFunc(kinds, func(k kind) bool { return k.resource == schema.KindOf(request) })
 	if i < 0 {
-		return nil, fmt.Errorf("encode %s: not a document kind", proto.MessageName(request))
+		return nil, fmt.Errorf("the kind %s has no documents", schema.KindOf(request))
 	}
 	fields := append(yaml.MapSlice{{Key: "kind", Value: kinds[i].name()}}, encodeDocument(request)...)
 	if d.Replace {

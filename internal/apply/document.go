@@ -41,6 +41,8 @@ type Document struct {
 	// present holds the fields that the document sets, by schema name, including nested fields.
 	present    map[string]any
 	directives Directives
+	// leftToCluster holds the paths of the computed fields that the document sets to an empty value.
+	leftToCluster []string
 }
 
 // Sizes parses a human-readable size into bytes.
@@ -155,7 +157,7 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if d.Name, _ = fields["name"].(string); d.Name == "" {
 		return nil, fmt.Errorf("%s: name is required", kind)
 	}
-	if d.directives, err = takeDirectives(kind, fields); err != nil {
+	if d.directives, err = takeDirectives(fields); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
 	if fields, err = nestFields(d.Request, fields); err != nil {
@@ -179,7 +181,7 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if d.directives.Replace {
 		d.present["spec"] = allFields(schema.Spec(d.Request).ProtoReflect())
 	}
-	omitClusterFields(kind, d.present, d.Request.ProtoReflect(), "")
+	d.omitClusterFields(d.present, d.Request.ProtoReflect(), "")
 	return d, nil
 }
 

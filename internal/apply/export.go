@@ -24,10 +24,16 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 	switch {
 	case req.GetKind() == "" && req.GetName() != "":
 		return nil, resource.Invalidf("a resource name was given without its kind: specify the kind too")
+	case schema.Kind(req.GetKind()).GetDocuments().GetUnsupported():
+		return nil, resource.Errorf(resource.ReasonInvalid, "the kind %s has no documents", req.GetKind()).
+			Suggest(resource.Remedy(resource.ActionList, req.GetKind(), ""))
 	case req.GetKind() != "" && kindNamed(req.GetKind()) == nil:
 		return nil, resource.Invalidf("unknown kind %.40q (want one of %s)", req.GetKind(), strings.Join(Kinds, ", "))
 	case req.GetKind() != "":
 		req.Kind = kindNamed(req.GetKind()).name()
+	}
+	if err := resource.CheckSelector(req.GetSelector()); err != nil {
+		return nil, err
 	}
 	now, err := ReadState(ctx, c)
 	if err != nil {
@@ -52,7 +58,7 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 	}
 	res := &argonv1.ListDocumentsResponse{NextPageToken: next}
 	for _, e := range page {
-		document, err := now.export(e.kind, e.name)
+		document, err := now.export(e.kind, e.name, req.GetKind() == "")
 		if err != nil {
 			return nil, err
 		}
@@ -68,7 +74,7 @@ func (c Service) WatchDocuments(
 	query := &argonv1.ListDocumentsRequest{}
 	proto.Merge(query, req.GetQuery())
 	query.PageSize, query.PageToken = 0, ""
-	return resource.Watch(ctx, c.Env, func(*catalog.State) (*argonv1.WatchDocumentsResponse, error) {
+	return resource.WatchList(ctx, c.Env, c.Resources.Watches, func(*catalog.State) (*argonv1.WatchDocumentsResponse, error) {
 		list, err := c.ListDocuments(ctx, query)
 		return &argonv1.WatchDocumentsResponse{Resources: list.GetResources()}, err
 	}, stream.Send)
@@ -107,10 +113,13 @@ func (p *State) namesOf(kind string) (names []string) {
 	return names
 }
 
-// export returns the YAML document of a resource.
-func (p *State) export(k kind, name string) (string, error) {
-	request := p.resources[object(k.name(), name)]
-	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, encodeDocument(request)...))
+// export returns the YAML document of a resource. Among all kinds, a secret is external, because its value is missing.
+func (p *State) export(k kind, name string, amongAll bool) (string, error) {
+	fields := encodeDocument(p.resources[object(k.name(), name)])
+	if amongAll && k.resource == catalog.KindSecret {
+		fields = yaml.MapSlice{{Key: "name", Value: name}, {Key: keyExternal, Value: true}}
+	}
+	text, err := yaml.Marshal(append(yaml.MapSlice{{Key: "kind", Value: k.name()}}, fields...))
 	if err != nil {
 		return "", fmt.Errorf("export %s %s: %w", k.name(), name, err)
 	}
@@ -177,11 +186,11 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 
 // onlyOnRequest reports whether a resource is omitted from the list of all kinds in a project. The
 // cluster-wide resources are listed with the default project, which itself is listed once it has
-// settings. Secrets are omitted, because their documents lack the values that would recreate them.
+// settings. Secrets without labels are omitted, because no document can recreate them and no selector can prune them.
 func (p *State) onlyOnRequest(e listEntry) bool {
 	req, ok := p.resources[object(e.kind.name(), e.name)].(*argonv1.Project)
 	if ok && e.name == record.DefaultProject && proto.Size(req.GetSpec()) == 0 {
 		return true
 	}
-	return p.project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret
+	return p.project != "" && e.kind.clusterWide() || e.kind.name() == catalog.KindSecret && len(e.labels) == 0
 }

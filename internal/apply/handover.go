@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
@@ -121,7 +122,7 @@ func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
 			continue
 		}
 		req := &argonv1.UpdateResourceRequest{
-			Resource:   schema.Wrap(&argonv1.App{Meta: &argonv1.Meta{Name: s.Name, Revision: s.revision}, Spec: app.GetSpec()}),
+			Resource:   schema.Wrap(&argonv1.App{Meta: &argonv1.Meta{Name: s.Name, Revision: s.revision}, Spec: apps.Spec(app)}),
 			UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{schema.SpecPath}},
 		}
 		res, err := mutate(now.pin(ctx, s), c, c.Resources.UpdateResource, req)

@@ -71,7 +71,7 @@ func (p *State) plan(selected, desired []*Document) (steps []Step, err error) {
 			if s := p.planUpdate(d, &found); len(s.changes) > 0 {
 				steps = append(steps, s)
 			}
-		case d.isComposeService() && startsWithoutInstances(d): // The app is created when the service gets a replica.
+		case d.isIdleComposeService(): // The app is created, and its image is pulled, when the service gets a replica.
 		default:
 			if err := checkCreation(d); err != nil {
 				found.add(fmt.Errorf("%s: %s: %w", d.Where, d, err))
@@ -93,9 +93,7 @@ func (p *State) planUpdate(d *Document, found *problems) Step {
 	if len(s.changes) > 0 && p.complete != nil {
 		// The kind's own rules know which values mean the same. The dry run reports their errors.
 		if after, err := p.complete(s.update()); err == nil {
-			s.changes = slices.DeleteFunc(s.changes, func(c Change) bool {
-				return schema.EqualAt(have, after, c.Mask) && !k.declares(c.Path, schema.IsSecret)
-			})
+			s.changes = k.effectiveChanges(s.changes, have, after)
 		}
 	}
 	for _, c := range s.changes {
@@ -143,4 +141,19 @@ func (p *State) checkReferences(d *Document, desired []*Document) error {
 		}
 	}
 	return found.err()
+}
+
+// effectiveChanges corrects changes by the resource that they would produce, which has defaults and canonical values.
+func (k kind) effectiveChanges(changes []Change, have, after schema.Object) (effective []Change) {
+	for _, c := range changes {
+		switch f, v := schema.At(after, c.Mask); {
+		case k.declares(c.Path, schema.IsSecret): // The resources lack the value.
+		case schema.EqualAt(have, after, c.Mask):
+			continue
+		case f != nil && f.Message() == nil:
+			c.To = show(f, v, schema.HasAt(after, c.Mask))
+		}
+		effective = append(effective, c)
+	}
+	return effective
 }

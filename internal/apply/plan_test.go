@@ -34,7 +34,7 @@ func sampleState() *State {
 	p.add("app", &argonv1.App{
 		Meta: &argonv1.Meta{Name: "web"},
 		Spec: &argonv1.AppSpec{
-			Instances: 2, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
+			Instances: new(uint32(2)), Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "nginx-1-27"}},
 		},
 	})
 	p.add("machine", &argonv1.Machine{Meta: &argonv1.Meta{Name: "busy"}, Spec: &argonv1.MachineSpec{}})

@@ -98,7 +98,6 @@ type pruner struct {
 // newPruner returns a pruner. It resolves the references in the documents to names.
 func newPruner(state *State, desired []*Document, scope removalScope) pruner {
 	p := pruner{state: state, removalScope: scope, declared: map[resource.Object]bool{}, deleted: map[resource.Object]bool{}}
-	replaced := map[resource.Object]bool{} // Such a resource will use only what its document lists.
 	for _, d := range desired {
 		irreplaceable := d.Kind == catalog.KindSecret && d.secretValue() == nil
 		if scope.delete && !d.directives.External && !(irreplaceable && scope.keepData) {
@@ -106,13 +105,16 @@ func newPruner(state *State, desired []*Document, scope removalScope) pruner {
 			continue
 		}
 		schema.RewriteReferences(d.Request, state.nameOf)
-		p.declared[d.Object], replaced[d.Object] = true, d.directives.Replace
+		p.declared[d.Object] = true
 		p.users = append(p.users, newUser(d.Object, d.Request))
+		if have, exists := state.resources[d.Object]; exists {
+			p.users = append(p.users, newUser(d.Object, afterApplying(have, d)))
+		}
 	}
 	for _, k := range kinds {
 		for _, name := range state.namesOf(k.name()) {
 			key := object(k.name(), name)
-			if !replaced[key] {
+			if !p.declared[key] {
 				p.users = append(p.users, newUser(key, state.resources[key]))
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -36,12 +37,12 @@ type Service struct {
 }
 
 // NewService returns a Service that makes every change through the "call" function.
-func NewService(env *resource.Env, call CallFunc) Service {
+func NewService(env *resource.Env, watches *peerlimit.Counter, call CallFunc) Service {
 	return Service{
 		Env:       env,
 		Images:    images.Service{Env: env},
 		Apps:      apps.Service{Env: env},
-		Resources: standard.Service{Env: env, Kinds: resourcekinds.All()},
+		Resources: standard.Service{Env: env, Kinds: resourcekinds.All(), Watches: watches},
 		call:      call,
 	}
 }
@@ -93,6 +94,9 @@ func invalid(err error) error {
 
 // load parses files and reads the current state.
 func (c Service) load(ctx context.Context, files []*argonv1.ManifestFile, scope removalScope) (desired []*Document, now *State, err error) {
+	if err := resource.CheckSelector(scope.selector); err != nil {
+		return nil, nil, err
+	}
 	if bySelector := len(scope.selector) > 0; len(files) > 0 || !scope.delete || !bySelector {
 		if desired, err = Parse(files, bySelector); err != nil {
 			return nil, nil, invalid(err)
@@ -137,7 +141,9 @@ func (c Service) PlanApply(ctx context.Context, req *argonv1.PlanApplyRequest) (
 	if err := c.dryRun(ctx, st, now, steps); err != nil {
 		return nil, now.explainComposeConflict(st, desired, steps, err)
 	}
-	res := &argonv1.PlanApplyResponse{Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired))}
+	res := &argonv1.PlanApplyResponse{
+		Warnings: slices.Concat(stale, unnamed, now.ignoredFields(desired), now.remainingProblems(desired, steps)),
+	}
 	for _, d := range desired {
 		if now.names[d.Object] != "" || slices.ContainsFunc(steps, func(s Step) bool { return s.Document == d }) {
 			res.Resources = append(res.Resources, d.ref())

@@ -51,7 +51,8 @@ func nestFields(r schema.Object, fields map[string]any) (map[string]any, error) 
 			return nil, fmt.Errorf("%s is given both in the spec and outside it", key)
 		}
 		if key != schema.SpecPath {
-			return nil, fmt.Errorf("%s: unknown field (want one of %sspec)", key, known)
+			return nil, fmt.Errorf("%s: unknown field (want one of %sspec, or a field of the spec: %s)",
+				key, known, strings.Join(names(schema.Spec(r).ProtoReflect().Descriptor()), ", "))
 		}
 	}
 	fields["meta"] = meta

@@ -40,6 +40,9 @@ func (p *State) checkDocument(d *Document) error {
 func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, steps []Step) error {
 	exact := true
 	for i := 0; i < len(steps); i++ {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		s := steps[i]
 		if !exact && s.conflict == nil && !kindNamed(s.Kind).clusterWide() && s.Kind != catalog.KindSecret {
 			continue
@@ -76,9 +79,10 @@ func isInUse(err error) bool {
 	return ok && failure.Detail.GetReason() == resource.ReasonInUse
 }
 
-// postpone moves the first step behind the following steps of its kind.
+// postpone moves the first step behind the following steps of its kind. It stays ahead of those that were postponed
+// earlier, which may be waiting for it.
 func postpone(steps []Step) {
-	for i := 1; i < len(steps) && steps[i].rank() == steps[i-1].rank(); i++ {
+	for i := 1; i < len(steps) && steps[i].rank() == steps[i-1].rank() && steps[i].conflict == nil; i++ {
 		steps[i-1], steps[i] = steps[i], steps[i-1]
 	}
 }
@@ -110,6 +114,11 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 		}
 		if len(d.setFields(schema.NamesSecret)) > 0 { // readSecrets leaves only the names of missing secrets.
 			warnings = append(warnings, fmt.Sprintf("%s names a secret that does not exist, so the stored value is kept", d))
+		}
+		for _, f := range schema.Fields(have, schema.IsComputed) {
+			if f.IsSet(have) && slices.Contains(d.leftToCluster, f.Path) {
+				warnings = append(warnings, fmt.Sprintf("%s keeps its %s, because the value in the file is empty", d, f.JSONName()))
+			}
 		}
 		if len(different) > 0 {
 			const format = "%s exists, so changes to these creation-only fields are not applied: %s"

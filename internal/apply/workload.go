@@ -2,6 +2,7 @@ package apply
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 
@@ -27,18 +28,8 @@ func checkCreation(d *Document) error {
 		return errors.New("spec.template.container.imageId is required")
 	case m.GetContainer() != nil && m.GetContainer().GetImageId()+m.GetImage() == "":
 		return errors.New("spec.container.imageId is required")
-	case startsWithoutInstances(d):
-		return errors.New("spec.instances: a new app needs at least one instance")
 	}
 	return nil
-}
-
-// startsWithoutInstances reports whether an app's document explicitly asks for zero instances. This
-// needs special handling because a creation replaces zero with the default of one.
-func startsWithoutInstances(d *Document) bool {
-	s, spec := schema.Wrap(d.Request).GetApp().GetSpec(), d.present[schema.SpecPath].(map[string]any)
-	_, given := spec["instances"]
-	return given && s.GetInstances() == 0 && !s.GetEverywhere() && s.GetJob() == nil
 }
 
 // instanceSuffix matches the numeric suffix of an app instance's name.
@@ -67,11 +58,6 @@ func (p *State) isRunning(key resource.Object) bool {
 		return r.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && !hasFinished(r)
 	}
 	return false
-}
-
-// isHalted reports whether an app is stopped, or is a job whose only run has failed.
-func isHalted(app *argonv1.App) bool {
-	return app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED || hasFinished(app) && app.GetStatus().GetFailed() > 0
 }
 
 func hasFinished(app *argonv1.App) bool {
@@ -131,4 +117,38 @@ func newUser(key resource.Object, request proto.Message) user {
 		u.uses[object(catalog.KindApp, r.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())] = true
 	}
 	return u
+}
+
+// afterApplying returns an existing resource with the references that it has once a document is applied.
+func afterApplying(have schema.Object, d *Document) schema.Object {
+	r := proto.CloneOf(have)
+	if m, ok := r.(*argonv1.Machine); ok && m.GetStatus() != nil {
+		listed := func(name string) bool { return slices.Contains(m.GetSpec().GetVolumeIds(), name) }
+		m.Status.VolumeNames = slices.DeleteFunc(m.Status.VolumeNames, listed)
+	}
+	d.Merge(r)
+	return r
+}
+
+// remainingProblems warns of the resources that stay stopped or failed, although the files have no change for that.
+func (p *State) remainingProblems(documents []*Document, steps []Step) (warnings []string) {
+	changed := map[resource.Object]bool{}
+	for _, s := range steps {
+		changed[s.Object] = true
+	}
+	for _, d := range documents {
+		have, exists := p.resources[d.Object]
+		if !exists || d.directives.External {
+			continue
+		}
+		r := schema.Wrap(have)
+		_, given := d.present[schema.SpecPath].(map[string]any)["stopped"]
+		if m := r.GetMachine().GetSpec(); !given && (m.GetStopped() && !m.GetTemplate() || r.GetApp().GetSpec().GetStopped()) {
+			warnings = append(warnings, fmt.Sprintf("%s stays stopped: to start it, set spec.stopped to false", d))
+		}
+		if failed := schema.Condition(have, schema.Failed); failed.GetHolds() && !changed[d.Object] {
+			warnings = append(warnings, fmt.Sprintf("%s: %s", d, failed.GetMessage()))
+		}
+	}
+	return warnings
 }

@@ -15,10 +15,14 @@ import (
 // maxReceipts is the number of receipts that are kept for each caller.
 const maxReceipts = 256
 
+const maxReportBytes = 2 << 10
+
 // Receipt is the proof that a request has been committed.
 type Receipt struct {
 	// Digest identifies the content of the request, and RecordID the record that it wrote. Neither contains a space.
 	Digest, RecordID string
+	// Report lets a retry repeat the response. It is not stored if it exceeds maxReportBytes.
+	Report []byte
 }
 
 func receiptsOf(callerID string) string { return receiptsPrefix + callerID + "/" }
@@ -37,8 +41,9 @@ func (s *Store) Receipt(ctx context.Context, callerID, requestID string) (*Recei
 	if len(res.Kvs) == 0 {
 		return nil, nil
 	}
-	digest, id, _ := strings.Cut(string(res.Kvs[0].Value), " ")
-	return &Receipt{Digest: digest, RecordID: id}, nil
+	digest, rest, _ := strings.Cut(string(res.Kvs[0].Value), " ")
+	id, report, _ := strings.Cut(rest, " ")
+	return &Receipt{Digest: digest, RecordID: id, Report: []byte(report)}, nil
 }
 
 // AddReceipt adds the receipt of a caller's request, and the deletion of the caller's oldest receipts. The commit
@@ -49,11 +54,14 @@ func (x *Txn) AddReceipt(ctx context.Context, callerID, requestID string, r Rece
 	if err != nil {
 		return fmt.Errorf("catalog: list receipts: %w", err)
 	}
+	if len(r.Report) > maxReportBytes {
+		r.Report = nil
+	}
 	key := receiptKey(callerID, requestID)
 	c := change{
 		what: "request", key: key, verb: creating,
 		guards: []guard{{key: key, refused: conflict}},
-		ops:    []clientv3.Op{clientv3.OpPut(key, r.Digest+" "+r.RecordID)},
+		ops:    []clientv3.Op{clientv3.OpPut(key, r.Digest+" "+r.RecordID+" "+string(r.Report))},
 	}
 	for _, old := range res.Kvs[min(len(res.Kvs), maxReceipts-1):] {
 		c.ops = append(c.ops, clientv3.OpDelete(string(old.Key)))

@@ -84,7 +84,7 @@ func TestComposeKeepsData(t *testing.T) {
 	a.expect(shopProject("volumes: [data:/data]"), applyStdin, 1, "the data is in volume shop-data")
 
 	a.argon("", "app", "stop", "shop-web", "--no-wait")
-	a.expect(project, applyStdin, 0, "state stopped → running")
+	a.expect(project, applyStdin, 0, "spec.stopped true → false")
 	a.expect(project+"  spare: {image: app, scale: 0}", applyStdin, 0, "nothing to change")
 
 	changed := strings.Replace(project, "hunter2", "other", 1)

@@ -13,7 +13,7 @@ import (
 func TestUpdateAwaitsChangedJob(t *testing.T) {
 	for _, volumes := range [][]*argonv1.AppVolume{nil, {{Name: "data", Path: "/data", SizeBytes: gib}}} {
 		app, job := webApp(), jobApp(&argonv1.Job{Tasks: 1})
-		app.Spec.Instances, app.Spec.Volumes, job.Meta, job.Spec.Volumes = 1, volumes, meta("migrate"), volumes
+		app.Spec.Instances, app.Spec.Volumes, job.Meta, job.Spec.Volumes = new(uint32(1)), volumes, meta("migrate"), volumes
 		app.Spec.DependsOn = []*argonv1.AppDependency{{App: "migrate", Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED}}
 		r := newAppCluster(t, app, "a", "b")
 		expect := func(run uint32, healthy, updated bool) {
@@ -40,7 +40,7 @@ func TestUpdateAwaitsChangedJob(t *testing.T) {
 
 func TestScaleDownDoesNotAwaitJob(t *testing.T) {
 	app, job := webApp(), jobApp(&argonv1.Job{Tasks: 1})
-	app.Spec.Instances, job.Meta = 3, meta("migrate")
+	app.Spec.Instances, job.Meta = new(uint32(3)), meta("migrate")
 	app.Spec.DependsOn = []*argonv1.AppDependency{{App: "migrate", Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_COMPLETED}}
 	r := newAppCluster(t, app, "a", "b")
 	r.Apps.Put("migrate", job)
@@ -48,7 +48,7 @@ func TestScaleDownDoesNotAwaitJob(t *testing.T) {
 	for _, id := range []string{"migrate", "g"} {
 		next := proto.CloneOf(r.Apps.Get(id))
 		next.Revision, next.Updating, next.Spec.Template.Container.User = next.GetRevision()+1, true, "new"
-		next.Spec.Instances = min(next.Spec.Instances, 1)
+		next.Spec.Instances = new(min(next.Spec.GetInstances(), 1))
 		r.Apps.Put(id, next)
 	}
 	r.endlessTasks = true

@@ -25,7 +25,7 @@ func testRecreatedInstance(t *testing.T, ruleNetwork string) {
 	spec := &argonv1.FirewallRuleSpec{NetworkId: ruleNetwork, To: []*argonv1.FirewallPeer{record.MachinePeer(oldID)}}
 	r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: spec})
 	for _, count := range []uint32{2, 3} {
-		r.set(func(app *catalogv1.App) { app.Spec.Instances = count })
+		r.set(func(app *catalogv1.App) { app.Spec.Instances = new(count) })
 		r.advance(time.Minute)
 	}
 	m, targets := catalog.Named(&r.Machines, "web-3"), r.Firewall.Get("deny").GetSpec().GetTo()
@@ -40,9 +40,9 @@ func TestRuleFollowsAnAppThatBecomesASingletonAndBack(t *testing.T) {
 	to := []*argonv1.FirewallPeer{record.MachinePeer(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())}
 	r.Firewall.Put("deny", &catalogv1.FirewallRule{Meta: meta("deny"), Spec: &argonv1.FirewallRuleSpec{To: to}})
 	for _, name := range []string{"web", "web-1"} {
-		r.set(func(app *catalogv1.App) { app.Spec.Instances, app.Spec.Singleton = 0, false })
+		r.set(func(app *catalogv1.App) { app.Spec.Instances, app.Spec.Singleton = new(uint32(0)), false })
 		r.advance(time.Minute)
-		r.set(func(app *catalogv1.App) { app.Spec.Instances, app.Spec.Singleton = 1, name == "web" })
+		r.set(func(app *catalogv1.App) { app.Spec.Instances, app.Spec.Singleton = new(uint32(1)), name == "web" })
 		r.advance(time.Minute)
 		if to = r.Firewall.Get("deny").GetSpec().GetTo(); !record.MatchesPeers(to, catalog.Named(&r.Machines, name)) {
 			t.Errorf("the rule names %v, want instance %s", to, name)
@@ -67,7 +67,7 @@ func TestUpdateStartsNoInstanceThatEscapesARule(t *testing.T) {
 	for name, wantHealthy := range map[string]int{"name": 1, "address": 1, "whole network": 2} {
 		t.Run(name, func(t *testing.T) {
 			app := webApp()
-			app.Spec.Instances, app.Spec.Template.Networks = 1, []*argonv1.NetworkInterface{{NetworkId: "default"}}
+			app.Spec.Instances, app.Spec.Template.Networks = new(uint32(1)), []*argonv1.NetworkInterface{{NetworkId: "default"}}
 			r := newAppCluster(t, app, "a")
 			r.Servers.Get("a").Capabilities = append(r.Servers.Get("a").Capabilities, record.CapNetworks)
 			r.settle()

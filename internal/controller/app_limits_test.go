@@ -24,7 +24,7 @@ func stoppedApp(t *testing.T, fields string) *appCluster {
 
 func TestLargeAppIsCreatedInBatches(t *testing.T) {
 	r := stoppedApp(t, "")
-	r.set(func(app *catalogv1.App) { app.Spec.Instances = maxInstanceUpdates + 1 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = new(uint32(maxInstanceUpdates + 1)) })
 	for _, want := range []int{maxInstanceUpdates, maxInstanceUpdates + 1} {
 		if r.advance(time.Millisecond); r.Machines.Len() != want {
 			t.Fatalf("%d instances, want %d", r.Machines.Len(), want)
@@ -36,7 +36,7 @@ func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
 	r := stoppedApp(t, "")
 	spec := specWith(t, `volumes {name: "v-{instance}" path: "/v" storage {store: "absent"}}`)
 	const last = 3*maxFailedAttempts + 1
-	r.set(func(app *catalogv1.App) { app.Spec, spec.Instances = spec, last })
+	r.set(func(app *catalogv1.App) { app.Spec, spec.Instances = spec, new(uint32(last)) })
 	r.volume(fmt.Sprint("v-", last), 1, "a:in")
 	r.eventReasons = nil
 	r.advance(time.Millisecond)
@@ -51,7 +51,7 @@ func TestFailingInstancesDoNotStarveOthers(t *testing.T) {
 func TestSurplusInstancesGainNothing(t *testing.T) {
 	r := stoppedApp(t, `instances: 1 volumes {name: "v" path: "/v" size_bytes: 16777216} depends_on {app: "absent"}`)
 	r.set(func(app *catalogv1.App) {
-		app.Desired, app.Spec.Instances, app.Spec.Volumes[0].SizeBytes = run, 0, 1<<30
+		app.Desired, app.Spec.Instances, app.Spec.Volumes[0].SizeBytes = run, new(uint32(0)), 1<<30
 	})
 	r.settle()
 	if v := catalog.Named(&r.Volumes, "v"); v.GetDesiredSizeBytes() > v.GetSizeBytes() {

@@ -59,7 +59,7 @@ func TestUpdateMovesInstancesToMatchingServers(t *testing.T) {
 // TestServerMount follows a mount on a server without the compute role, until the server is removed.
 func TestServerMount(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Everywhere = 0, true
+	app.Spec.Instances, app.Spec.Everywhere = new(uint32(0)), true
 	app.Spec.Template.Container = &argonv1.Container{ServerMount: &argonv1.ServerMount{ServerId: "b", Path: "/srv"}}
 	r := newAppCluster(t, app, "a", "b")
 	r.Servers.Get("b").Roles = []argonv1.Role{record.RoleStore}

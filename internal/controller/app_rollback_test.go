@@ -26,7 +26,7 @@ func specWith(t *testing.T, fields string) *argonv1.AppSpec {
 	if err := prototext.Unmarshal([]byte(fields), more); err != nil {
 		t.Fatal(err)
 	}
-	s.Instances = 0
+	s.Instances = new(uint32(0))
 	proto.Merge(s, more)
 	return s
 }
@@ -105,7 +105,7 @@ func TestSlotsOfInvalidApp(t *testing.T) {
 	r := newAppCluster(t, app, "a", "b")
 	r.settle()
 	for everywhere, want := range map[bool]int{true: 2, false: appplan.MaxInstances} {
-		app.Spec.Everywhere, app.Spec.Instances = everywhere, math.MaxUint32
+		app.Spec.Everywhere, app.Spec.Instances = everywhere, new(uint32(math.MaxUint32))
 		if got := len(appplan.Slots(r.State, app)); got != want {
 			t.Errorf("everywhere = %v: %d slots, want %d", everywhere, got, want)
 		}

@@ -37,7 +37,7 @@ func TestUpdateOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			app := webApp()
-			app.Spec.Instances, app.Spec.UpdateOrder, app.Spec.Singleton, app.Spec.Template.MemoryBytes = 1, tt.order, tt.singleton, cmp.Or(tt.memory, gib)
+			app.Spec.Instances, app.Spec.UpdateOrder, app.Spec.Singleton, app.Spec.Template.MemoryBytes = new(uint32(1)), tt.order, tt.singleton, cmp.Or(tt.memory, gib)
 			r := newAppCluster(t, app, "a")
 			if tt.quota > 0 {
 				r.Projects.Put("default", &catalogv1.Project{Meta: meta("default"), Spec: &argonv1.ProjectSpec{Quota: &argonv1.Quota{MemoryBytes: &tt.quota}}})
@@ -62,7 +62,7 @@ func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 	for _, second := range []string{"good", "bad"} {
 		for interruptAt := 0; interruptAt < 130; interruptAt += 13 {
 			app := webApp()
-			app.Spec.Instances, app.Spec.Template.Networks = 1, []*argonv1.NetworkInterface{{NetworkId: "n"}}
+			app.Spec.Instances, app.Spec.Template.Networks = new(uint32(1)), []*argonv1.NetworkInterface{{NetworkId: "n"}}
 			r := newAppCluster(t, app, "a")
 			r.Networks.Put("n", overlay("n"))
 			r.Servers.Get("a").Capabilities = append(r.Servers.Get("a").Capabilities, record.CapNetworks)
@@ -88,7 +88,7 @@ func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 func TestUpdateWaitsForImage(t *testing.T) {
 	for failure, want := range map[string]string{"": "next", "disk full": "i"} {
 		app := webApp()
-		app.Spec.Instances, app.Spec.Singleton = 1, true
+		app.Spec.Instances, app.Spec.Singleton = new(uint32(1)), true
 		r := newAppCluster(t, app, "a")
 		r.settle()
 		app = updated(r.Apps.Get("g"), "new")
@@ -107,7 +107,7 @@ func TestUpdateWaitsForImage(t *testing.T) {
 
 func TestDependencies(t *testing.T) {
 	app, db := webApp(), webApp()
-	app.Spec.Instances, app.Spec.DependsOn = 1, []*argonv1.AppDependency{
+	app.Spec.Instances, app.Spec.DependsOn = new(uint32(1)), []*argonv1.AppDependency{
 		{App: "cache", Optional: true}, {App: "db", Condition: argonv1.DependencyCondition_DEPENDENCY_CONDITION_HEALTHY},
 	}
 	db.Meta, db.Spec.Template.Container.Command = meta("db"), []string{"db"}
@@ -151,7 +151,7 @@ func TestDependencyOnJob(t *testing.T) {
 
 func TestJobAndAppTakeTurnsWithVolume(t *testing.T) {
 	app, job := webApp(), jobApp(&argonv1.Job{Tasks: 1})
-	app.Spec.Instances, app.Spec.Volumes = 1, []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: gib}}
+	app.Spec.Instances, app.Spec.Volumes = new(uint32(1)), []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: gib}}
 	job.Meta, job.Spec.Volumes = meta("backup"), app.Spec.Volumes
 	r := newAppCluster(t, app, "a", "b")
 	expectUser := func(name string) {

@@ -20,7 +20,7 @@ func TestWithdrawnGrantStartsNothing(t *testing.T) {
 		change  func(*catalogv1.App)
 		running int
 	}{
-		"scale up": {"instances: 1", false, func(app *catalogv1.App) { app.Spec.Instances = 2 }, 1},
+		"scale up": {"instances: 1", false, func(app *catalogv1.App) { app.Spec.Instances = new(uint32(2)) }, 1},
 		"restart":  {"instances: 2", false, func(app *catalogv1.App) { app.Revision, app.Restart = 2, 2 }, 2},
 		"start":    {"instances: 1", true, func(app *catalogv1.App) { app.Desired = webApp().GetDesired() }, 0},
 		"job run":  {"job {tasks: 1}", false, func(app *catalogv1.App) { app.Run, app.RunEnded = 2, nil }, 0},

@@ -24,7 +24,7 @@ import (
 func webApp() *catalogv1.App {
 	return &catalogv1.App{
 		Meta: &argonv1.Meta{Id: "g", Name: "web", Revision: 7}, Desired: argonv1.DesiredState_DESIRED_STATE_RUNNING, Revision: 1,
-		Spec: &argonv1.AppSpec{Instances: 3, Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}}},
+		Spec: &argonv1.AppSpec{Instances: new(uint32(3)), Template: &argonv1.MachineSpec{MemoryBytes: 64 << 20, Container: &argonv1.Container{ImageId: "i"}}},
 	}
 }
 
@@ -181,7 +181,7 @@ func TestApp(t *testing.T) {
 		t.Errorf("image record has %d copies; per-server cached copies must not be recorded", n)
 	}
 
-	r.set(func(app *catalogv1.App) { app.Spec.Instances = 4 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = new(uint32(4)) })
 	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b", "web-3@c", "web-4@a")
 
@@ -191,7 +191,7 @@ func TestApp(t *testing.T) {
 	r.expect("web-1@b", "web-2@b", "web-3@c", "web-4@c")
 	r.alive("a")
 
-	r.set(func(app *catalogv1.App) { app.Spec.Instances = 1 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = new(uint32(1)) })
 	r.advance(time.Second)
 	r.expect("web-1@b")
 
@@ -226,7 +226,7 @@ func TestAppLabels(t *testing.T) {
 // Each server gets one instance, which is bound to that server.
 func TestAppEverywhere(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Everywhere = 0, true
+	app.Spec.Instances, app.Spec.Everywhere = new(uint32(0)), true
 	r := newAppCluster(t, app, "a", "b")
 	r.advance(time.Second)
 	r.expect("web-1@a", "web-2@b")
@@ -337,7 +337,7 @@ func TestRestart(t *testing.T) {
 // Each instance gets and keeps its own volume.
 func TestInstanceVolumes(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances = 2
+	app.Spec.Instances = new(uint32(2))
 	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
 	r := newAppCluster(t, app, "a", "b", "c")
 	r.advance(time.Second)
@@ -362,7 +362,7 @@ func TestInstanceVolumes(t *testing.T) {
 	r.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING).Spec.VolumeIds = []string{"data-3"}
 	r.volume("data-3", 1, "a:in")
 	r.Relink()
-	r.set(func(app *catalogv1.App) { app.Spec.Instances = 3 })
+	r.set(func(app *catalogv1.App) { app.Spec.Instances = new(uint32(3)) })
 	r.advance(time.Second)
 	if problem := r.Apps.Get("g").GetProblem(); !strings.Contains(problem, "volume data-3 belongs to m") {
 		t.Errorf("problem = %q", problem)
@@ -374,7 +374,7 @@ func TestInstanceVolumes(t *testing.T) {
 // that instance's volume. The absent server gets the number back when it returns.
 func TestLocalVolumesEverywhere(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Everywhere = 0, true
+	app.Spec.Instances, app.Spec.Everywhere = new(uint32(0)), true
 	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib, Local: true}}
 	r := newAppCluster(t, app, "a", "b")
 	r.advance(time.Second)
@@ -409,7 +409,7 @@ func TestLocalVolumesEverywhere(t *testing.T) {
 func jobApp(job *argonv1.Job) *catalogv1.App {
 	app := webApp()
 	app.Meta.Created = timestamppb.New(noon)
-	app.Spec.Instances, app.Spec.Job = 0, job
+	app.Spec.Instances, app.Spec.Job = new(uint32(0)), job
 	return app
 }
 
@@ -464,7 +464,7 @@ func TestCronJob(t *testing.T) {
 // the vote role.
 func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Template.Container.Bus = 1, true
+	app.Spec.Instances, app.Spec.Template.Container.Bus = new(uint32(1)), true
 	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "bus-web", Path: "/data", SizeBytes: gib}}
 	r := newAppCluster(t, app, "a", "b", "c")
 	record.SetRole(r.Servers.Get("b"), record.RoleVote, false)

@@ -107,7 +107,7 @@ func TestUpdateAddsVolumes(t *testing.T) {
 	}{"replicated": {}, "local": {local: true}, "job": {job: &argonv1.Job{Tasks: 1}}} {
 		t.Run(name, func(t *testing.T) {
 			app := webApp()
-			if app.Spec.Instances = 1; tt.job != nil {
+			if app.Spec.Instances = new(uint32(1)); tt.job != nil {
 				app = jobApp(tt.job)
 			}
 			app.Spec.Volumes = []*argonv1.AppVolume{{Name: "first", Path: "/first", SizeBytes: gib, Local: tt.local}}
@@ -159,7 +159,7 @@ func TestRollbackRespectsQuota(t *testing.T) {
 	})
 	r.settle()
 	app := updated(r.Apps.Get("g"), "new")
-	app.Spec.Instances, app.Spec.Template.MemoryBytes = 8, 4<<20
+	app.Spec.Instances, app.Spec.Template.MemoryBytes = new(uint32(8)), 4<<20
 	r.Apps.Put("g", app)
 	r.unhealthy = "new"
 	r.advance(150 * time.Second)

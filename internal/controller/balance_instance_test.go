@@ -16,7 +16,7 @@ import (
 // server.
 func crowdedInstances(t *testing.T, copies uint32) *appCluster {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Template.MemoryBytes = copies, 3*gib
+	app.Spec.Instances, app.Spec.Template.MemoryBytes = new(copies), 3*gib
 	r := newAppCluster(t, app, "a", "b")
 	r.dead("b")
 	r.advance(10 * time.Second)

@@ -210,7 +210,7 @@ func TestReleasedMachineAppliesItsFailoverPolicy(t *testing.T) {
 
 func TestHeldInstanceIsNotReplaced(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Template.OnFailure = 1, stay
+	app.Spec.Instances, app.Spec.Template.OnFailure = new(uint32(1)), stay
 	r := newAppCluster(t, app, "a", "b")
 	r.settle()
 	before := slices.Collect(r.InstancesOf(app.GetMeta().GetId()))[0]
@@ -228,7 +228,7 @@ func TestHeldInstanceIsNotReplaced(t *testing.T) {
 
 func TestInstancesAreConcurrentUnlessSingleton(t *testing.T) {
 	app := webApp()
-	app.Spec.Instances, app.Spec.Singleton = 1, true
+	app.Spec.Instances, app.Spec.Singleton = new(uint32(1)), true
 	r := newAppCluster(t, app, "a")
 	for _, singleton := range []bool{true, false} {
 		r.set(func(app *catalogv1.App) { app.Spec.Singleton, app.Revision = singleton, app.GetRevision()+1 })

@@ -131,7 +131,7 @@ func (w *randomCluster) changeApp() {
 	}
 	switch w.pick("app", "copies", "everywhere", "update", "stops", "runs", "goes", "job", "timed") {
 	case "copies":
-		app.Spec.Instances, app.Spec.Everywhere, app.Spec.Job = rapid.Uint32Range(0, 3).Draw(w.T, "copies"), false, nil
+		app.Spec.Instances, app.Spec.Everywhere, app.Spec.Job = new(rapid.Uint32Range(0, 3).Draw(w.T, "copies")), false, nil
 	case "everywhere":
 		app.Spec.Everywhere, app.Spec.Job = true, nil
 	case "job":

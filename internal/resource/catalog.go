@@ -112,6 +112,9 @@ func (env *Env) UpdateOrValidate(
 		}
 		bounded, cancel := env.Store.WithTimeout(ctx)
 		err = txn.Commit(bounded)
+		if !validateOnly && (err == nil || bounded.Err() != nil) { // An interrupted commit may have succeeded.
+			EffectsOf(ctx).Committed.Store(true)
+		}
 		cancel()
 		if err == nil {
 			return nil

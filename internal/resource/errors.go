@@ -156,6 +156,8 @@ func WithMessage(err *Error, message string) *Error {
 // Classify returns the reason code for an error that has none.
 func Classify(ctx context.Context, err error) argonv1.ErrorReason {
 	switch {
+	case errors.Is(ctx.Err(), context.DeadlineExceeded): // The server may notice a deadline before its client does.
+		return ReasonTimeout
 	case ctx.Err() != nil:
 		return ReasonCanceled
 	case catalog.Unavailable(err):

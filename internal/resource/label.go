@@ -59,3 +59,13 @@ func InheritLabels(meta, source *argonv1.Meta) {
 	meta.Labels = maps.Clone(source.GetLabels())
 	meta.InheritedLabels = slices.Sorted(maps.Keys(source.GetLabels()))
 }
+
+// CheckSelector refuses KEY!=VALUE, which would otherwise select nothing.
+func CheckSelector(selector map[string]string) error {
+	for key := range selector {
+		if strings.HasSuffix(key, "!") {
+			return Invalidf("invalid selector %.40q: negation is not supported (want KEY=VALUE)", key+"=")
+		}
+	}
+	return nil
+}

@@ -48,14 +48,22 @@ func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wa
 	return list, "", nil
 }
 
-func PageToken(key string) string { return base64.RawURLEncoding.EncodeToString([]byte(key)) }
+// tokenPrefix tells a page token from other text that happens to be valid base64.
+const tokenPrefix = "after "
 
+// PageToken returns the token for the page after a key.
+func PageToken(key string) string {
+	return base64.RawURLEncoding.EncodeToString([]byte(tokenPrefix + key))
+}
+
+// ReadToken is the inverse of PageToken. An empty token has an empty key.
 func ReadToken(token string) (key string, err error) {
 	b, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil {
+	key, isToken := strings.CutPrefix(string(b), tokenPrefix)
+	if err != nil || token != "" && !isToken {
 		return "", Invalidf("invalid page token %.20q: use the next_page_token of a previous response", token)
 	}
-	return string(b), nil
+	return key, nil
 }
 
 // ByNames returns an iterator function to pass to Page. It yields the records whose names start

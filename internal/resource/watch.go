@@ -8,6 +8,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // This file implements watches, which send the state of an object to the caller whenever it
@@ -94,3 +95,26 @@ func NextScan(start, end time.Time) time.Time {
 
 // maxScanInterval bounds the age of a figure that only a scan refreshes.
 const maxScanInterval = 10 * time.Second
+
+// WatchList is like Watch for a response that takes a scan of the catalog. It counts toward the caller's limit, and
+// pauses in proportion to the cost of its last scan.
+func WatchList[V proto.Message](
+	ctx context.Context, env *Env, open *peerlimit.Counter, scan func(*catalog.State) (V, error), send func(V) error,
+) error {
+	end, err := env.BeginWatch(ctx, open)
+	if err != nil {
+		return err
+	}
+	defer end()
+	var next time.Time
+	paced := func(st *catalog.State) (list V, err error) {
+		if err := backoff.Sleep(ctx, time.Until(next)); err != nil {
+			return list, err
+		}
+		start := time.Now()
+		list, err = scan(st)
+		next = NextScan(start, time.Now())
+		return list, err
+	}
+	return Watch(ctx, env, paced, send)
+}

@@ -47,7 +47,7 @@ type API struct {
 	followers peerlimit.Counter
 	// recorder writes the tasks that start on this server.
 	recorder *tasks.Recorder
-	// watchers counts the WatchCluster and WatchResources streams of each user.
+	// watchers counts the watches of lists of each user.
 	watchers peerlimit.Counter
 	// fileRequests counts the requests that read files from backups.
 	fileRequests peerlimit.Counter
@@ -68,7 +68,7 @@ func New(local Local, log *slog.Logger) *API {
 // Handler returns the API's HTTP handler, which must be wrapped with [ForSocket] or [ForTLS].
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/", &router{api: a})
+	mux.Handle("/", releaseResponses(&router{api: a}))
 	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())

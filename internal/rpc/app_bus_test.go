@@ -39,7 +39,7 @@ func TestInvalidBus(t *testing.T) {
 	withKeys(w)
 	for want, change := range map[string]func(*argonv1.AppSpec){
 		"bus b: a message bus is built in":              func(s *argonv1.AppSpec) { s.Template.Container.ImageId = "app" },
-		"bus b: a message bus has exactly one instance": func(s *argonv1.AppSpec) { s.Instances = 2 },
+		"bus b: a message bus has exactly one instance": func(s *argonv1.AppSpec) { s.Instances = new(uint32(2)) },
 		"are fixed: omit them":                          func(s *argonv1.AppSpec) { s.Template.Container.Command = []string{"sh"} },
 		"bus b: a message bus has exactly one volume": func(s *argonv1.AppSpec) {
 			s.Volumes = []*argonv1.AppVolume{{Local: true}}

@@ -37,7 +37,7 @@ func TestFollowInstanceLogs(t *testing.T) {
 	b.serve(ForSocket(New(b.local, slog.New(slog.DiscardHandler)).Handler()))
 	w.env.Instances = loggingInstances{at: "a"}
 	w.setPeers(onePeer{"B", b.listener})
-	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 1}}
+	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: new(uint32(1))}}
 	w.must(w.store.Apps.Create(t.Context(), app))
 	instanceOn := func(id, server string, number uint32) *catalogv1.Machine {
 		return &catalogv1.Machine{

@@ -13,7 +13,7 @@ func TestMessagingGroupNeedsConsent(t *testing.T) {
 	w := newFixture(t)
 	withKeys(w)
 	spec := func(share string, allow ...string) *argonv1.AppSpec {
-		return &argonv1.AppSpec{Instances: 1, AllowMessaging: allow, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", MessagingGroup: share}}}
+		return &argonv1.AppSpec{Instances: new(uint32(1)), AllowMessaging: allow, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", MessagingGroup: share}}}
 	}
 	create := func(name string, s *argonv1.AppSpec) func() error {
 		return func() error {

@@ -13,7 +13,7 @@ import (
 )
 
 func specWithCommand(command string) *argonv1.AppSpec {
-	return &argonv1.AppSpec{Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Command: []string{command}}}}
+	return &argonv1.AppSpec{Instances: new(uint32(1)), Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app", Command: []string{command}}}}
 }
 
 func TestRollbackSkipsFailedRevisions(t *testing.T) {

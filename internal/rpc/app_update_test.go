@@ -28,7 +28,7 @@ import (
 
 func dbSpec() *argonv1.AppSpec {
 	return &argonv1.AppSpec{
-		Singleton: true, Instances: 1, Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app"}},
+		Singleton: true, Instances: new(uint32(1)), Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "app"}},
 		Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 8 * resource.MiB}},
 	}
 }

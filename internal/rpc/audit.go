@@ -101,18 +101,19 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 	denied := result == argonv1.AuditResult_AUDIT_RESULT_DENIED
 	login, isLogin := c.request.(*argonv1.LoginRequest)
 	mutation, isMutation := c.request.(standard.Mutation)
+	dryRun, effects := isMutation && mutation.GetValidateOnly(), resource.EffectsOf(ctx)
 	session, _ := c.response.(*argonv1.LoginResponse)
 	switch {
-	case perm == nil, caller.Kind == resource.Server, session.GetPending(), !denied && !audited(c.procedure):
+	case perm == nil, caller.Kind == resource.Server, session.GetPending():
 		return nil
-	case isMutation && mutation.GetValidateOnly() && !denied:
+	case (dryRun || !audited(c.procedure)) && !denied && !effects.ComparedSecret.Load():
 		return nil
 	case isLogin: // An unknown user name is not recorded, because it is often a mistyped password.
 		c.user = cmp.Or(session.GetUser().GetMeta(), catalog.Named(&st.Users, login.GetPassword().GetUser()).GetMeta()).GetName()
 	case caller.Kind == resource.Anonymous && !denied:
 		return nil
 	}
-	if session.GetTotpRequired() {
+	if abandoned := reason != "" && ctx.Err() != nil && effects.Committed.Load(); abandoned || session.GetTotpRequired() {
 		result = argonv1.AuditResult_AUDIT_RESULT_STARTED
 	}
 	e := &argonv1.Event{
@@ -127,13 +128,7 @@ func (c auditedCall) entry(ctx context.Context, st *catalog.State, serverID stri
 		e.Project = resource.ProjectFrom(ctx)
 	}
 	describeRequest(e, c.request)
-	if res, ok := c.response.(interface{ GetResource() *argonv1.Resource }); ok && c.err == nil {
-		e.Audit.Details = describeResult(schema.Unwrap(res.GetResource()))
-		// The result omits the fields that were cleared, and the secrets.
-		if update, _ := c.request.(*argonv1.UpdateResourceRequest); len(update.GetUpdateMask().GetPaths()) > 0 {
-			e.Audit.Details = fmt.Sprintf("set %.200s; %s", strings.Join(update.GetUpdateMask().GetPaths(), ","), e.Audit.Details)
-		}
-	}
+	e.Audit.Details = cmp.Or(c.describeOutcome(effects, dryRun), e.GetAudit().GetDetails())
 	if details := e.GetAudit().GetDetails(); details != "" {
 		e.Message = details + ", " + e.GetMessage()
 	}
@@ -176,17 +171,70 @@ func describeRequest(e *argonv1.Event, request any) {
 	}
 }
 
+// describeOutcome says what a call has changed, or returns "".
+func (c auditedCall) describeOutcome(effects *resource.Effects, dryRun bool) string {
+	res, isWrite := c.response.(interface{ GetResource() *argonv1.Resource })
+	switch {
+	case effects.Replayed.Load():
+		return "a retry without effect"
+	case effects.ComparedSecret.Load() && (dryRun || !audited(c.procedure)):
+		return "a dry run with a stored password"
+	case c.err != nil && effects.Committed.Load():
+		return "ended after a change was committed"
+	case c.err != nil || !isWrite:
+		return ""
+	}
+	r := schema.Unwrap(res.GetResource())
+	text := describeResult(r)
+	update, _ := c.request.(*argonv1.UpdateResourceRequest)
+	if paths := update.GetUpdateMask().GetPaths(); len(paths) > 0 { // The result omits cleared fields and secrets.
+		text = fmt.Sprintf("set %.200s; %s", strings.Join(paths, ","), text)
+	}
+	if _, old := schema.Subject(c.request); old != r.GetMeta().GetName() {
+		text = "renamed to " + r.GetMeta().GetName() + "; " + text
+	}
+	return text
+}
+
 // describeResult formats the settings that a standard method has written. The request would be misleading, because
 // its mask may exclude some of its fields.
 func describeResult(r schema.Object) string {
 	is := r.GetMeta() // The generation shows whether a secret has changed.
 	meta := &argonv1.Meta{DeletionProtection: is.GetDeletionProtection(), Generation: is.GetGeneration()}
 	settings := schema.Fill(schema.New(schema.KindOf(r)), meta, schema.Spec(r))
-	text := fmt.Sprintf("now %.2000s", compactJSON(redact.Message(settings)))
+	text := "now " + abridgedJSON(redact.Message(settings))
 	if len(is.GetLabels()) > 0 { // Firewall rules select by label. The limit is separate, so that labels cannot hide a spec.
 		text += fmt.Sprintf(" %.500s", compactJSON(&argonv1.Meta{Labels: is.GetLabels()}))
 	}
 	return text
+}
+
+const maxAuditedSpec = 2000
+
+// abridgedJSON formats a message in at most maxAuditedSpec characters. It shortens the longest values first, so that
+// padding one field does not hide the others.
+func abridgedJSON(m proto.Message) string {
+	text := []byte(compactJSON(m))
+	for limit := maxAuditedSpec / 2; limit > 0 && len(text) > maxAuditedSpec; limit /= 2 {
+		text = abridge(text, limit)
+	}
+	return fmt.Sprintf("%.*s", maxAuditedSpec, text)
+}
+
+// abridge replaces each long list or string in a JSON value with a string that has its beginning.
+func abridge(value json.RawMessage, limit int) json.RawMessage {
+	var fields map[string]json.RawMessage
+	if len(value) <= limit {
+		return value
+	} else if json.Unmarshal(value, &fields) != nil {
+		value, _ = json.Marshal(fmt.Sprintf("%.*s…", limit, bytes.ReplaceAll(value, []byte(`"`), nil)))
+		return value
+	}
+	for name, field := range fields {
+		fields[name] = abridge(field, limit)
+	}
+	value, _ = json.Marshal(fields)
+	return value
 }
 
 func compactJSON(m proto.Message) string {
@@ -221,7 +269,7 @@ func (a *API) audit(ctx context.Context, c auditedCall) {
 // auditBuckets limits the entries about denied and failed calls, with which anybody could otherwise
 // evict the rest of the audit log. All anonymous callers share one bucket.
 func auditBuckets(ctx context.Context, st *catalog.State, e *argonv1.AuditEntry) []authn.Bucket {
-	if e.GetErrorReason() == "" || resource.IsClusterAdmin(ctx, st) {
+	if e.GetErrorReason() == "" || resource.EffectsOf(ctx).Committed.Load() || resource.IsClusterAdmin(ctx, st) {
 		return nil
 	}
 	key := "audit " + resource.UserOf(st, resource.CallerFrom(ctx)).GetMeta().GetId()

@@ -33,7 +33,7 @@ func TestCopyMachine(t *testing.T) {
 	}
 	_, err = duplicate("web", "web", false)
 	wantError(t, err, connect.CodeAlreadyExists, "already exists")
-	w.must(w.store.Apps.Create(t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.AppSpec{Instances: 1}}))
+	w.must(w.store.Apps.Create(t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Name: "shop"}, Spec: &argonv1.AppSpec{Instances: new(uint32(1))}}))
 	_, err = duplicate("web", "shop-1", false)
 	wantError(t, err, connect.CodeFailedPrecondition, "instance of app shop")
 	_, err = duplicate("nope", "x", false)

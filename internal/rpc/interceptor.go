@@ -35,6 +35,7 @@ func (i interceptor) admit(ctx context.Context, procedure string) error {
 
 func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
+		ctx = resource.WithEffects(ctx)
 		c := i.api.begin(ctx, req.Spec().Procedure, req.Any())
 		if err = i.admit(ctx, c.procedure); err == nil {
 			err = i.api.authorizeRequest(ctx, c.procedure, c.request)
@@ -53,6 +54,9 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 				res, err = next(ctx, req)
 				return err
 			})
+		}
+		if err == nil {
+			err = i.api.reserveResponse(ctx, c, res.Any())
 		}
 		if c.err = err; err == nil {
 			c.response = res.Any()
@@ -73,6 +77,7 @@ func (i interceptor) WrapStreamingClient(next connect.StreamingClientFunc) conne
 
 func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		ctx = resource.WithEffects(ctx)
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.admit(ctx, c.procedure); c.err == nil {
 			var cost int
@@ -86,7 +91,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 				cost, err = i.api.reserveMemory(ctx, c)
 				return err
 			}}
-			c.err = panics.Catch(func() error { return next(ctx, checked) })
+			c.err = panics.Catch(func() error { return next(ctx, i.api.meterWatch(ctx, c, checked)) })
 		} else if c.user != "" {
 			c.request = firstRequest(conn) // The audit entry names the object of the denied call.
 		}
@@ -108,6 +113,7 @@ func firstRequest(conn connect.StreamingHandlerConn) any {
 
 // callOnBehalf implements apply.CallFunc.
 func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(context.Context) (any, error)) error {
+	ctx = resource.WithEffects(ctx)
 	c := a.begin(ctx, procedureFor(request), request)
 	if !takesProject(permissionOf(c.procedure)) {
 		ctx = resource.WithProject(ctx, "")
@@ -116,7 +122,7 @@ func (a *API) callOnBehalf(ctx context.Context, request proto.Message, run func(
 		c.err = a.authorizeRequest(ctx, c.procedure, request)
 	}
 	if c.err == nil {
-		c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, func(ctx context.Context) (_ any, err error) {
+		_, c.err = taskInterceptor{a}.unary(ctx, c.procedure, request, func(ctx context.Context) (_ any, err error) {
 			c.response, err = run(ctx)
 			return c.response, err
 		})

@@ -46,7 +46,7 @@ func TestApplyChangesDisksAndNICs(t *testing.T) {
 		{"volumeIds: [b, a]", "m b a m-firmware"},
 		{"volumeIds: [a], networks: [{networkId: net}, {networkId: lan}]", "m a m-firmware"},
 		{"volumeIds: [b, m], networks: [{networkId: lan}]", "b m m-firmware"},
-		{"volumeIds: [b]", "b m m-firmware"},
+		{"volumeIds: [b]", "b m-firmware"},
 		{"volumeIds: [m, m-firmware]", "m m-firmware"},
 	} {
 		w.root.ok("Apply", "%s", document(step.spec))

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func TestConcurrentImportsAreLimited(t *testing.T) {
@@ -55,4 +56,32 @@ func TestCallsInProgressAreLimited(t *testing.T) {
 	for _, method := range []string{"PlanApply", "Apply", "PlanApply"} { // Each call must release its share.
 		editor.ok(method, "%s", files)
 	}
+}
+
+func TestResponsesCountTowardTheBudget(t *testing.T) {
+	w := newTenants(t)
+	viewer := w.member("viewer", authz.Viewer, "default")
+	w.addVolume("db")
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Meta.Labels = map[string]string{"a": strings.Repeat("x", 300<<10)} })
+	w.api.requestMemory.Acquire("viewer", memoryBudget-2*minCallCost, memoryBudget)
+	for _, method := range []string{"ListResources", "WatchResources"} {
+		viewer.fails("too many of your requests", method, `{"kind": "volume"}`)
+	}
+	w.api.requestMemory.Release("viewer", 16*minCallCost)
+	for range 10 { // Each call must release its share.
+		viewer.ok("ListVolumes", "{}")
+	}
+}
+
+func TestDocumentWatchesAreLimited(t *testing.T) {
+	w := newTenants(t)
+	viewer := w.member("viewer", authz.Viewer, "shop")
+	w.api.watchers.Acquire("user viewer", resource.MaxWatches, resource.MaxWatches)
+	viewer.fails("open watch streams", "WatchDocuments", "{}")
+}
+
+func TestOperatorCannotRevertToCheckpoint(t *testing.T) {
+	w := newTenants(t)
+	w.addRunningMachine("shop")
+	w.member("operator", authz.Operator, "shop").fails("editor role", "ResumeMachine", `{"name": "web", "checkpoint": "c"}`)
 }

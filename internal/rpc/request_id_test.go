@@ -38,3 +38,14 @@ func TestRetryRepeatsUnfinishedPart(t *testing.T) {
 		}
 	}
 }
+
+func TestRetryRepeatsWarnings(t *testing.T) {
+	shop := newTenants(t).root.in("shop")
+	shop.create("volume", "v", `{"sizeBytes": 67108864, "replicas": 1}`)
+	const spec = `{"template": {"container": {"imageId": "app"}}, "volumes": [{"name": "v", "path": "/v", "replicas": 2}]}`
+	for attempt := range 2 {
+		if res := shop.ok("CreateApp", `{"name": "a", "spec": %s, "requestId": "1"}`, spec); !res.has("keeps its replica count") {
+			t.Errorf("attempt %d: got %s, want a warning", attempt, res)
+		}
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -535,3 +536,19 @@ func TestPruneInAProjectSparesTheCluster(t *testing.T) {
 }
 
 func (k kindTest) deletion() string { return k.named() + `, "force": true, "acceptLoss": true` }
+
+func TestUnchangedDefaultProjectCanBeUpdated(t *testing.T) {
+	newTenants(t).root.ok("UpdateProject", `{"name": "default"}`)
+}
+
+func TestInventedPageTokenIsRefused(t *testing.T) {
+	newTenants(t).root.fails("invalid page token", "ListResources", `{"kind": "volume", "pageToken": "zzz"}`)
+}
+
+func TestExpiredDeadlineIsATimeout(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	if got := new(API).asConnect(ctx, "", ctx.Err()).Code(); got != connect.CodeDeadlineExceeded {
+		t.Errorf("got %v, want %v", got, connect.CodeDeadlineExceeded)
+	}
+}

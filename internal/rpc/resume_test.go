@@ -100,7 +100,7 @@ func (sinceEcho) ReadLog(ctx context.Context, _ string, q logfile.Query, send fu
 func TestReadAppLogResumesEachInstance(t *testing.T) {
 	w := newFixture(t)
 	w.env.Instances = sinceEcho{}
-	w.must(w.store.Apps.Create(t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: 2}}))
+	w.must(w.store.Apps.Create(t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "web"}, Spec: &argonv1.AppSpec{Instances: new(uint32(2))}}))
 	for number := uint32(1); number <= 2; number++ {
 		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
 			Meta: &argonv1.Meta{Name: fmt.Sprint("web-", number)}, Kind: record.KindContainer, Assignment: &catalogv1.Assignment{ServerId: "A", Epoch: 1},

@@ -123,7 +123,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		host,
 	}, with))
 	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{
-		apply.NewService(env, a.callOnBehalf), a.compose,
+		apply.NewService(env, &a.watchers, a.callOnBehalf), a.compose,
 	}, with))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
 		standard.Service{Env: env, Kinds: kinds.All(), Watches: &a.watchers},

@@ -10,12 +10,16 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 )
 
 // cancelGrace is the time that the client of a canceled task has to receive the error.
 const cancelGrace = 5 * time.Second
+
+// recordTimeout bounds how long a response waits for the records of the tasks that it names.
+const recordTimeout = time.Second
 
 // StartTasks makes the API record tasks and accept uploads until ctx is canceled. The caller must
 // call stop, which ends the background work and waits for it.
@@ -48,33 +52,41 @@ func (i taskInterceptor) observe(ctx context.Context, procedure string, handle f
 	return handle(ctx, call)
 }
 
-// unary runs a call that has one request and one response, as a task if the procedure is one.
+// unary runs a call that has one request and one response, as a task if the procedure is one. It returns the
+// names of the tasks that continue.
 func (i taskInterceptor) unary(
 	ctx context.Context, procedure string, request any, run func(context.Context) (response any, _ error),
-) error {
+) (started []string, err error) {
 	procedure = tasks.Procedure(procedure, request)
 	if !i.observes(ctx, procedure) {
 		_, err := run(ctx)
-		return err
+		return nil, err
 	}
-	return i.observe(ctx, procedure, func(ctx context.Context, call tasks.Call) error {
+	err = i.observe(ctx, procedure, func(ctx context.Context, call tasks.Call) error {
 		call.Received(request)
 		response, err := run(ctx)
 		if err == nil {
 			call.Sent(response)
+			ctx, cancel := i.api.local.Env().View.WithTimeout(ctx, recordTimeout)
+			defer cancel()
+			started = call.Started(ctx)
 		}
 		return err
 	})
+	return started, err
 }
 
 func (i taskInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (res connect.AnyResponse, err error) {
-		err = i.unary(ctx, req.Spec().Procedure, req.Any(), func(ctx context.Context) (_ any, err error) {
+		started, err := i.unary(ctx, req.Spec().Procedure, req.Any(), func(ctx context.Context) (_ any, err error) {
 			if res, err = next(ctx, req); err != nil {
 				return nil, err
 			}
 			return res.Any(), nil
 		})
+		for _, name := range started {
+			res.Header().Add(client.TaskHeader, name)
+		}
 		return res, err
 	}
 }

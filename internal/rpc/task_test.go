@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -217,4 +218,32 @@ func TestApplyRecordsItsUpdatesAsTasks(t *testing.T) {
 	defer cancel()
 	_, err := w.env.Await(ctx, func(*catalog.State) bool { return shop.ok("ListTasks", "{}").has("Update app web") })
 	w.must(err)
+}
+
+func TestResponseNamesItsTask(t *testing.T) {
+	w := newTaskFixture(t)
+	w.addRunningMachine("web")
+	ctx, info := connect.NewClientContext(t.Context())
+	_, err := w.machines.StopMachine(ctx, &argonv1.StopMachineRequest{Name: "web"})
+	w.must(err)
+	if got, want := info.ResponseHeader().Get(client.TaskHeader), w.awaitTask("Stop machine web", "running"); got != want.GetMeta().GetName() {
+		t.Errorf("got the header %q for %v", got, want)
+	}
+}
+
+func TestBackupJobIsATask(t *testing.T) {
+	w := newBackupSite(t)
+	w.shop.ok("CreateVolume", `{"name": "v", "spec": {"sizeBytes": 1048576}}`)
+	w.shop.ok("CreateBackup", `{"name": "volume/v"}`)
+	list := w.shop.ok("ListTasks", "{}")
+	if !list.has("backup job for volume v") {
+		t.Fatalf("got %s, want the job", list)
+	}
+	task := fmt.Sprintf(`{"name": %q}`, list.get("name"))
+	w.member("stranger", authz.Admin, "lab").fails("does not exist", "GetTask", "%s", task)
+	w.member("viewer", authz.Viewer, "shop").fails("permission_denied", "CancelTask", "%s", task)
+	w.shop.ok("CancelTask", "%s", task)
+	if job := w.shop.ok("GetBackupJob", "%s", task); !job.has("cancelRequested") {
+		t.Errorf("got %s, want a canceled job", job)
+	}
 }

@@ -86,7 +86,7 @@ func TestAppNeedsTrustedVolumes(t *testing.T) {
 	withKeys(w)
 	w.updateVolume("data-2", func(v *catalogv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED })
 	req := &argonv1.App{Meta: &argonv1.Meta{Name: "app"}, Spec: specWithSecrets()}
-	req.Spec.Instances, req.Spec.Volumes = 2, []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
+	req.Spec.Instances, req.Spec.Volumes = new(uint32(2)), []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data"}}
 	wantError(t, second(w.create(req)), connect.CodeFailedPrecondition, "[TRUST volume data-2]")
 	w.must(w.trust("data-2"))
 	w.must(second(w.create(req)))

@@ -794,8 +794,8 @@ func (x *SubvolumeSnapshot) GetBackupJobId() string {
 // AppSpec is the desired configuration of an app.
 type AppSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of instances. For a new app, 0 means 1.
-	Instances uint32 `protobuf:"varint,1,opt,name=instances,proto3" json:"instances,omitempty"`
+	// The number of instances. The default is 1, except for a job and with everywhere.
+	Instances *uint32 `protobuf:"varint,1,opt,name=instances,proto3,oneof" json:"instances,omitempty"`
 	// Run one instance on every server instead of a fixed number.
 	Everywhere bool `protobuf:"varint,2,opt,name=everywhere,proto3" json:"everywhere,omitempty"`
 	// Never run more than one instance. The instance has the app's name.
@@ -826,8 +826,10 @@ type AppSpec struct {
 	// The apps in the same project that must be ready before this app starts, at most 64. They need not
 	// exist yet. Dependencies delay the first start, a start after a stop, and each run of a job. They
 	// never delay a failover or scaling. An update waits only for jobs that must complete.
-	DependsOn     []*AppDependency `protobuf:"bytes,32,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
-	BackupHooks   *BackupHooks     `protobuf:"bytes,33,opt,name=backup_hooks,json=backupHooks,proto3" json:"backup_hooks,omitempty"`
+	DependsOn   []*AppDependency `protobuf:"bytes,32,rep,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
+	BackupHooks *BackupHooks     `protobuf:"bytes,33,opt,name=backup_hooks,json=backupHooks,proto3" json:"backup_hooks,omitempty"`
+	// The app is not meant to run. Starting and stopping the app also change this field. Revisions do not include it.
+	Stopped       bool `protobuf:"varint,34,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -863,8 +865,8 @@ func (*AppSpec) Descriptor() ([]byte, []int) {
 }
 
 func (x *AppSpec) GetInstances() uint32 {
-	if x != nil {
-		return x.Instances
+	if x != nil && x.Instances != nil {
+		return *x.Instances
 	}
 	return 0
 }
@@ -965,6 +967,13 @@ func (x *AppSpec) GetBackupHooks() *BackupHooks {
 		return x.BackupHooks
 	}
 	return nil
+}
+
+func (x *AppSpec) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
 }
 
 // BackupHooks are commands that quiesce an app for a backup. They run in each running instance.
@@ -1346,9 +1355,9 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05taken\x18\x02 \x01(\bR\x05taken\x12\x1a\n" +
 	"\bremoving\x18\x03 \x01(\bR\bremoving\x12\"\n" +
-	"\rbackup_job_id\x18\x04 \x01(\tR\vbackupJobId\"\xe3\x06\n" +
-	"\aAppSpec\x12\x1c\n" +
-	"\tinstances\x18\x01 \x01(\rR\tinstances\x12\x1e\n" +
+	"\rbackup_job_id\x18\x04 \x01(\tR\vbackupJobId\"\x90\a\n" +
+	"\aAppSpec\x12!\n" +
+	"\tinstances\x18\x01 \x01(\rH\x00R\tinstances\x88\x01\x01\x12\x1e\n" +
 	"\n" +
 	"everywhere\x18\x02 \x01(\bR\n" +
 	"everywhere\x12\x1c\n" +
@@ -1366,10 +1375,13 @@ const file_argon_v1_app_proto_rawDesc = "" +
 	"\fupdate_order\x18\x1f \x01(\x0e2\x15.argon.v1.UpdateOrderR\vupdateOrder\x12@\n" +
 	"\n" +
 	"depends_on\x18  \x03(\v2\x17.argon.v1.AppDependencyB\b\xbaH\x05\x92\x01\x02\x10@R\tdependsOn\x128\n" +
-	"\fbackup_hooks\x18! \x01(\v2\x15.argon.v1.BackupHooksR\vbackupHooks\x1a?\n" +
+	"\fbackup_hooks\x18! \x01(\v2\x15.argon.v1.BackupHooksR\vbackupHooks\x12\x18\n" +
+	"\astopped\x18\" \x01(\bR\astopped\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x87\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\f\n" +
+	"\n" +
+	"_instances\"\x87\x01\n" +
 	"\vBackupHooks\x12\x16\n" +
 	"\x06before\x18\x01 \x03(\tR\x06before\x12\x14\n" +
 	"\x05after\x18\x02 \x03(\tR\x05after\x12D\n" +
@@ -1492,6 +1504,7 @@ func file_argon_v1_app_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_rules_proto_init()
+	file_argon_v1_app_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -52,7 +52,7 @@ type Meta struct {
 	// The project that owns the record. Empty for the default project, and for records that belong to
 	// the cluster. It never changes.
 	Project string `protobuf:"bytes,10,opt,name=project,proto3" json:"project,omitempty"`
-	// Increases with each change of the spec. Only the kinds in Resource maintain it.
+	// Increases with each request that changes the spec of this resource. Only the kinds in Resource maintain it.
 	Generation int64 `protobuf:"varint,11,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The resource has been deleted, and remains until its cleanup has finished. Only the kinds in Resource
 	// have it. Not stored.

@@ -37,6 +37,7 @@ func (s *service) setMode(project *types.Project) {
 	case mode != "" && mode != "replicated" && mode != "global" && mode != "replicated-job":
 		s.fail(s.key("deploy.mode"), "%s is not supported (want replicated, global or replicated-job)", mode)
 	case count == 0:
+		s.spec.Instances = &count
 	case mode == "global":
 		s.spec.Everywhere = true
 	case mode == "replicated-job", s.isAwaited(project, types.ServiceConditionCompletedSuccessfully):
@@ -49,7 +50,7 @@ func (s *service) setMode(project *types.Project) {
 		s.spec.Job = &argonv1.Job{Tasks: count}
 		return
 	default:
-		s.spec.Instances = count
+		s.spec.Instances = &count
 	}
 	if policy == types.RestartPolicyNo || policy == types.RestartPolicyOnFailure || attempts > 0 {
 		s.warn(s.key("restart"), "the service restarts after every exit: to run it to completion, set deploy.mode to replicated-job")

@@ -37,18 +37,18 @@ func UsageOf(st *catalog.State) Usage {
 
 // CheckInstanceQuota returns an error if the quota cannot cover another instance of an app that runs on every
 // server. Admission has counted only the servers that existed at that time.
-func CheckInstanceQuota(st *catalog.State, app *catalogv1.App) error {
-	quota := st.ProjectByKey(app.GetMeta().GetProject()).GetSpec().GetQuota()
-	if quota == nil || !app.GetSpec().GetEverywhere() {
+func CheckInstanceQuota(st *catalog.State, growing *catalogv1.App) error {
+	quota := st.ProjectByKey(growing.GetMeta().GetProject()).GetSpec().GetQuota()
+	if quota == nil || !growing.GetSpec().GetEverywhere() {
 		return nil
 	}
 	usageWith := func(added uint64) Usage {
-		return usageOf(st.InProjectOf(app), func(app *catalogv1.App) (uint64, uint64) {
+		return usageOf(st.InProjectOf(growing), func(app *catalogv1.App) (uint64, uint64) {
 			if !app.GetSpec().GetEverywhere() {
 				return instanceCounts(st, app.GetSpec())
 			}
 			n := uint64(len(slices.Collect(st.InstancesOf(app.GetMeta().GetId()))))
-			if app.GetMeta().GetId() == app.GetMeta().GetId() {
+			if app.GetMeta().GetId() == growing.GetMeta().GetId() {
 				n += added
 			}
 			return n, n
@@ -146,7 +146,7 @@ func (u *Usage) addApp(st *catalog.State, app *catalogv1.App, total, concurrent 
 	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
 		for _, n := range numbers {
 			v := catalog.NamedIn(&st.Volumes, st.Project(), appplan.VolumeName(want, n))
-			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil {
+			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil || v.GetRemoving() {
 				u.addStorage(cmp.Or(want.GetSizeBytes(), appplan.NewVolumeBytes), 1)
 			} else if want.GetSizeBytes() > has {
 				u.addStorage(want.GetSizeBytes()-has, 1)

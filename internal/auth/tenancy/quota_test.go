@@ -20,8 +20,8 @@ func TestUsageCoversTheWholeUpdate(t *testing.T) {
 		spec *argonv1.AppSpec
 		want Usage
 	}{
-		"a smaller instance":      {&argonv1.AppSpec{Instances: 1}, Usage{CPUs: 4, StorageBytes: 11}},
-		"more, smaller instances": {&argonv1.AppSpec{Instances: 4}, Usage{CPUs: 7, StorageBytes: 41}},
+		"a smaller instance":      {&argonv1.AppSpec{Instances: new(uint32(1))}, Usage{CPUs: 4, StorageBytes: 11}},
+		"more, smaller instances": {&argonv1.AppSpec{Instances: new(uint32(4))}, Usage{CPUs: 7, StorageBytes: 41}},
 		"new instance numbers":    {&argonv1.AppSpec{Everywhere: true}, Usage{CPUs: 6, StorageBytes: 41}},
 	} {
 		st := catalog.NewState()
@@ -89,5 +89,15 @@ func TestReturningServerReusesVolumes(t *testing.T) {
 	}
 	if got := appplan.Slots(st, app); len(got) != 1 || got[0].Number != 3 {
 		t.Errorf("got the slots %v, want instance 3", got)
+	}
+}
+
+func TestUsageCoversTheSuccessorOfARemovedVolume(t *testing.T) {
+	st := catalog.NewState()
+	spec := &argonv1.AppSpec{Instances: new(uint32(1)), Volumes: []*argonv1.AppVolume{{Name: "data"}}}
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: spec})
+	st.Volumes.Put("V", &catalogv1.Volume{Meta: &argonv1.Meta{Id: "V", Name: "data"}, SizeBytes: 10, Removing: true})
+	if got := UsageOf(st).StorageBytes; got < appplan.NewVolumeBytes {
+		t.Errorf("got %d bytes, want at least those of a new volume", got)
 	}
 }

@@ -445,5 +445,5 @@ func (c *instancesFlag) Set(text string) error {
 }
 
 func (c *instancesFlag) apply(s *argonv1.AppSpec) {
-	s.Instances, s.Everywhere = c.instances, c.everywhere
+	s.Instances, s.Everywhere = new(c.instances), c.everywhere
 }

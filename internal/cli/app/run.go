@@ -302,7 +302,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 		}
 	}
 	set("instances", func() { p.instances.apply(s) })
-	set("singleton", func() { s.Singleton, s.Instances = p.singleton, 1 })
+	set("singleton", func() { s.Singleton, s.Instances = p.singleton, new(uint32(1)) })
 	set("memory", func() { of.MemoryBytes = p.memory.Bytes })
 	set("writable-layer", func() { c.WritableLayerBytes = p.layer.Bytes })
 	set("pids-limit", func() { c.PidsLimit = p.pidsLimit })

@@ -15,9 +15,11 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/task"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
@@ -31,17 +33,27 @@ func NewWaitCommand(sess *session.Session) *cobra.Command {
 		Short: "Wait until a resource is ready or removed",
 		Long: `Waits until a resource of any kind has reached the state that its spec asks for.
 The command fails at once if the resource reports a failure, such as an update
-that was rolled back. A wait for the value of a field ignores failures.`,
+that was rolled back. A wait for the value of a field ignores failures.
+
+For a task, the command waits for its end, and fails unless it has succeeded.`,
 		Example: `  argon wait app web
   argon wait volume data --for removed
   argon wait machine db --for status.state=stopped --timeout 1h`,
 		Args:              command.Takes("KIND", "NAME"),
-		ValidArgsFunction: cobra.FixedCompletions(schema.Kinds(), cobra.ShellCompDirectiveNoFileComp),
+		ValidArgsFunction: cobra.FixedCompletions(append(schema.Kinds(), catalog.KindTask), cobra.ShellCompDirectiveNoFileComp),
 	}
 	goal := cmd.Flags().String("for", schema.Ready, "`GOAL` of the wait: ready, failed, removed or FIELD=VALUE")
 	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "give up after this time")
 	completion.Words(cmd, "for", schema.Ready, schema.Failed, goalRemoved)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		ctx, cancel := context.WithTimeout(ctx, *timeout)
+		defer cancel()
+		if args[0] == catalog.KindTask {
+			if cmd.Flags().Changed("for") {
+				return command.Usagef(cmd, "--for does not apply to a task")
+			}
+			return task.Await(ctx, sess, c, args[1])
+		}
 		kind, err := standardKind(args[0])
 		if err != nil {
 			return err
@@ -49,8 +61,6 @@ that was rolled back. A wait for the value of a field ignores failures.`,
 		if _, err := remaining(schema.New(kind), *goal); err != nil {
 			return command.Usagef(cmd, "--for: %v", err)
 		}
-		ctx, cancel := context.WithTimeout(ctx, *timeout)
-		defer cancel()
 		return wait(ctx, sess, c, &argonv1.WatchResourcesRequest{Kind: kind, Name: args[1]}, *goal)
 	})
 	return cmd

@@ -26,8 +26,8 @@ import (
 func keygenCommand(sess *session.Session) *cobra.Command {
 	return &cobra.Command{
 		Use: "keygen FILE", Short: "Write a new recovery key to a file",
-		Long: "Generates a recovery key for a target that \"argon apply\" creates. The file must\nnot exist. The " +
-			"command needs no cluster.",
+		Long: `Generates a recovery key for a target that "argon apply" creates. The file must
+not exist. The command needs no cluster.`,
 		Example: "  argon backup target keygen offsite.key",
 		Args:    command.Takes("FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {

@@ -68,8 +68,8 @@ func targetSetCommand(k crud.Commands[target]) *cobra.Command {
 		Short: "Change the settings or credentials of a backup target",
 		Long: `Changes the given settings. An empty value resets a setting. --allow-project
 replaces the list of projects.`,
-		Example: "  argon backup target set offsite --bandwidth 50M --allow-project shop\n  argon backup target set " +
-			"offsite --credentials new-login",
+		Example: "  argon backup target set offsite --bandwidth 50M --allow-project shop\n" +
+			"  argon backup target set offsite --credentials new-login",
 	}
 	flags := addTargetFlags(k.Session, cmd)
 	cmd.Flags().StringVar(&flags.spec.Url, "url", "", "the `URL` to which the repository has been moved")

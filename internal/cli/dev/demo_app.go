@@ -66,9 +66,9 @@ func (d *demo) runApps(ctx context.Context) (string, error) {
 		return err
 	}
 	err = errors.Join(
-		run(demoWeb, &argonv1.AppSpec{Instances: demoWebInstances}),
+		run(demoWeb, &argonv1.AppSpec{Instances: new(uint32(demoWebInstances))}),
 		run(demoDB, &argonv1.AppSpec{
-			Singleton: true, Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}},
+			Singleton: true, Instances: new(uint32(1)), Volumes: []*argonv1.AppVolume{{Name: "data", Path: "/data", SizeBytes: 1 << 30}},
 		}, "count"),
 	)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // NewCommand returns the "task" command.
@@ -157,4 +159,28 @@ func progress(t *argonv1.Task) string {
 		amount = "(" + output.Bytes(p.GetDoneBytes()) + ")"
 	}
 	return strings.TrimSpace(p.GetPhase() + " " + amount)
+}
+
+const pollInterval = 500 * time.Millisecond
+
+// Await shows the progress of a task until it ends. It returns an error unless the task succeeds.
+func Await(ctx context.Context, sess *session.Session, c *client.Client, name string) error {
+	line := sess.StartProgress("task " + name)
+	defer line.Stop()
+	for {
+		res, err := c.Tasks.GetTask(ctx, &argonv1.GetTaskRequest{Name: name})
+		switch t := res.GetTask(); {
+		case err != nil:
+			return fmt.Errorf("wait for task %s: %w", name, err)
+		case t.GetState() == argonv1.TaskState_TASK_STATE_SUCCEEDED:
+			return nil
+		case t.GetState() != argonv1.TaskState_TASK_STATE_RUNNING:
+			return fmt.Errorf("task %s (%s) %s: %s", name, t.GetDescription(), state(t).Text, t.GetResult())
+		default:
+			line.Set(t.GetDescription() + ": " + progress(t))
+		}
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
+			return fmt.Errorf("wait for task %s: %w", name, err)
+		}
+	}
 }

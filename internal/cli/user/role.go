@@ -52,8 +52,8 @@ func bindingCommand(
 	cmd := &cobra.Command{
 		Use: verb + " ROLE", Short: short, Args: command.Takes("ROLE"),
 		ValidArgsFunction: cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp),
-		Example: fmt.Sprintf("  argon role %s editor --user alice --project shop\n  argon role %[1]s admin "+
-			"--group operations --cluster", verb),
+		Example: fmt.Sprintf("  argon role %s editor --user alice --project shop\n"+
+			"  argon role %[1]s admin --group operations --cluster", verb),
 	}
 	v := &argonv1.RoleView{Binding: &argonv1.RoleBinding{}}
 	cmd.Flags().StringVar(&v.User, "user", "", "`NAME` of the user")

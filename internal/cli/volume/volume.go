@@ -100,7 +100,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Short: "List volumes",
 		Example: `  argon volume ls
   argon volume ls --health degraded,unavailable
-  argon volume ls -o json | jq '.[] | select(.status.advice) | .meta.name'`,
+  argon volume ls -o json | jq '.[] | select(.status.advice != "").meta.name'`,
 	}
 	cliflag.AddServerFilter(sess, cmd, new(string), "list only volumes that are attached to or have a replica on this `SERVER`")
 	cliflag.AddEnum(cmd, new([]argonv1.VolumeHealth), "health", "with this `HEALTH` status")

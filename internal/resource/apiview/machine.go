@@ -85,15 +85,17 @@ func MachineSpec(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineSpec {
 	return s
 }
 
-// OwnDisk returns the first disk that was created with a machine, or nil.
-func OwnDisk(st *catalog.State, m *catalogv1.Machine) *catalogv1.Volume {
+// OwnDisk returns the boot disk that was created with a machine, or nil. A clone or an import owns several disks. Of
+// those, it is the one with the machine's name, so that reordering them does not change the result, or else the first.
+func OwnDisk(st *catalog.State, m *catalogv1.Machine) (own *catalogv1.Volume) {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
-		if v.GetOwnerMachineId() == m.GetMeta().GetId() && v.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED {
-			return v
+		isOwn := v.GetOwnerMachineId() == m.GetMeta().GetId() && v.GetMedium() == argonv1.Medium_MEDIUM_UNSPECIFIED
+		if isOwn && (own == nil || v.GetMeta().GetName() == m.GetMeta().GetName()) {
+			own = v
 		}
 	}
-	return nil
+	return own
 }
 
 func machineStatus(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineStatus {

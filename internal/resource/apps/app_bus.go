@@ -84,7 +84,7 @@ func (s Service) CreateBus(ctx context.Context, req *argonv1.CreateBusRequest) (
 	app := &argonv1.App{
 		Meta: &argonv1.Meta{Name: cmp.Or(req.GetName(), bus.DefaultName)},
 		Spec: &argonv1.AppSpec{
-			Singleton: true, Instances: 1, Zone: req.GetZone(),
+			Singleton: true, Instances: new(uint32(1)), Zone: req.GetZone(),
 			Template: &argonv1.MachineSpec{Container: container, MemoryBytes: req.GetMemoryBytes()},
 			Volumes:  []*argonv1.AppVolume{{SizeBytes: req.GetSizeBytes(), Replicas: req.GetReplicas()}},
 		},

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // Kind returns the rules of apps.
@@ -25,6 +27,12 @@ func Kind() standard.Kind {
 	rules.Check = func(_ context.Context, _ standard.Write, old, app *catalogv1.App) error {
 		return cmp.Or(checkNotShare(old), checkNotServerMount(old), checkNotFileServer(app.GetMeta().GetName(), app.GetSpec()))
 	}
+	rules.Derive = func(_ *catalog.State, app *catalogv1.App) proto.Message { return Spec(app) }
+	rules.Default = func(_ context.Context, _ *catalog.State, app *catalogv1.App) error {
+		defaultInstances(app.GetSpec(), 1)
+		return nil
+	}
+	rules.Expand = expandRunState
 	rules.Delete = func(ctx context.Context, w standard.Write, app *catalogv1.App) error {
 		if err := checkNotShare(app); err != nil {
 			return err
@@ -41,6 +49,53 @@ func Rules() standard.Rules[*catalogv1.App, *argonv1.App] {
 	}
 }
 
+// Spec returns a copy of an app's spec as clients write it, with IDs in its references.
+func Spec(app *catalogv1.App) *argonv1.AppSpec {
+	s := cmp.Or(proto.CloneOf(app.GetSpec()), &argonv1.AppSpec{})
+	s.Stopped = app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED
+	defaultInstances(s, 0) // Older records store no zero.
+	return s
+}
+
+func defaultInstances(s *argonv1.AppSpec, count uint32) {
+	switch counted := s.GetJob() == nil && !s.GetEverywhere(); {
+	case counted && s.Instances == nil:
+		s.Instances = &count
+	case !counted && s.GetInstances() == 0:
+		s.Instances = nil
+	}
+}
+
+// expandRunState is like expand for a result of Spec. Starting or stopping an app does not validate its spec again.
+func expandRunState(ctx context.Context, w standard.Write, old, app *catalogv1.App) error {
+	wasStopped, stopped := old.GetSpec().GetStopped(), app.GetSpec().GetStopped()
+	app.Spec.Stopped = false
+	if old != nil {
+		old.Spec.Stopped = false
+	}
+	if err := expand(ctx, w, old, app); err != nil {
+		return err
+	}
+	if stopped {
+		app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
+	} else if wasStopped {
+		app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
+		resumeUpdate(app)
+	}
+	return nil
+}
+
+// warnOfReplicas reports the replica counts that have no effect, because a new mount names an existing volume.
+func warnOfReplicas(w standard.Write, old, app *catalogv1.App) {
+	for _, mount := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
+		v := catalog.Named(&w.State.Volumes, appplan.VolumeName(mount, 1))
+		isNew := appplan.IndexOfVolume(old.GetSpec().GetVolumes(), mount) < 0
+		if has, want := v.GetDesiredReplicas(), mount.GetReplicas(); isNew && has > 0 && want > 0 && has != want {
+			w.Warnf("volume %s exists, and keeps its replica count of %d: set %d on the volume itself", v.GetMeta().GetName(), has, want)
+		}
+	}
+}
+
 func expand(_ context.Context, w standard.Write, old, app *catalogv1.App) (err error) {
 	switch {
 	case old == nil:
@@ -48,6 +103,7 @@ func expand(_ context.Context, w standard.Write, old, app *catalogv1.App) (err e
 	case w.Sets(old, app, schema.SpecPath):
 		err = PlanUpdate(w, old, app)
 	}
+	warnOfReplicas(w, old, app)
 	w.Report.Warnings = append(w.Report.Warnings, imageWarnings(w.State, app)...)
 	return err
 }
@@ -59,9 +115,8 @@ func planCreation(st *catalog.State, app *catalogv1.App) error {
 	app.Desired, app.Revision = argonv1.DesiredState_DESIRED_STATE_RUNNING, 1
 	if s := app.GetSpec(); s.GetJob() != nil {
 		s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
-	} else if s.GetInstances() == 0 && !s.GetEverywhere() {
-		s.Instances = 1
 	}
+	defaultInstances(app.GetSpec(), 1)
 	if err := planApp(st, app); err != nil {
 		return err
 	}

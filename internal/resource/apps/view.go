@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -23,7 +24,7 @@ import (
 // View returns the public form of an app.
 func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 	id := app.GetSpec().GetTemplate().GetContainer().GetImageId()
-	v := resource.Present(st, &argonv1.App{Status: schema.Pick(&argonv1.AppStatus{}, proto.CloneOf(app))}, app, app.GetSpec())
+	v := resource.Present(st, &argonv1.App{Status: schema.Pick(&argonv1.AppStatus{}, proto.CloneOf(app))}, app, Spec(app))
 	for _, r := range v.GetStatus().GetHistory() {
 		schema.RewriteReferences(r, st.TargetName)
 	}
@@ -84,9 +85,6 @@ func crashLoop(st *catalog.State, app *catalogv1.App) string {
 // progress returns the arguments of schema.SetConditions. A job is ready when it has completed or awaits its schedule.
 func progress(app *argonv1.App) (pending, failure string) {
 	s, job := app.GetStatus(), app.GetSpec().GetJob()
-	crashLooping := func(m *argonv1.Machine) bool {
-		return appplan.InCrashLoop(m.GetStatus()) && m.GetStatus().GetState() == argonv1.MachineState_MACHINE_STATE_FAILED
-	}
 	placed := func(m *argonv1.Machine) bool { return m.GetStatus().GetAssignedServerId() != "" }
 	switch {
 	case s.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
@@ -102,12 +100,31 @@ func progress(app *argonv1.App) (pending, failure string) {
 		return "", "update failed: " + s.GetFailedUpdate().GetReason() + "; the next update or restart clears this failure"
 	case s.GetUpdatePaused():
 		return "", "update failed: " + cmp.Or(s.GetFailedUpdate().GetReason(), s.GetProblem())
-	case !s.GetUpdating() && slices.ContainsFunc(s.GetInstances(), crashLooping):
-		return "", cmp.Or(s.GetProblem(), "an instance is in a crash loop")
+	case !s.GetUpdating() && instanceFailure(s) != "":
+		return "", cmp.Or(s.GetProblem(), instanceFailure(s))
 	case s.GetHealthy() != s.GetDesiredInstances() || len(s.GetInstances()) != int(s.GetDesiredInstances()):
 		return cmp.Or(appplan.Blocker(s), fmt.Sprintf("%d of %d instances healthy", s.GetHealthy(), s.GetDesiredInstances())), ""
 	case s.GetUpdating():
 		return cmp.Or(appplan.Blocker(s), "updating"), ""
 	}
 	return "", ""
+}
+
+// instanceFailure describes an instance that cannot start, keeps crashing or could not grow a volume, or returns "".
+func instanceFailure(app *argonv1.AppStatus) string {
+	for _, m := range app.GetInstances() {
+		s, failed := m.GetStatus(), schema.Condition(m, schema.Failed)
+		switch {
+		case s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED && appplan.InCrashLoop(s):
+			return strings.TrimSuffix("an instance is in a crash loop: "+s.GetReason(), ": ")
+		case failed.GetHolds() && s.GetCrashes() == 0:
+			return fmt.Sprintf("instance %d has failed: %s", s.GetInstanceOf().GetNumber(), failed.GetMessage())
+		}
+		for _, d := range s.GetDiskSizes() {
+			if d.GetError() != "" {
+				return fmt.Sprintf("the online resize of volume %s has failed: %s", d.GetVolumeId(), d.GetError())
+			}
+		}
+	}
+	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 func TestProgress(t *testing.T) {
@@ -28,6 +29,23 @@ func TestProgress(t *testing.T) {
 		}
 		if pending, failure := progress(app); pending != c.pending || failure != c.failure {
 			t.Errorf("%v: got %q and %q, want %q and %q", app, pending, failure, c.pending, c.failure)
+		}
+	}
+}
+
+func TestInstanceFailure(t *testing.T) {
+	for _, tt := range []struct {
+		status        *argonv1.MachineStatus
+		failure, want string
+	}{
+		{&argonv1.MachineStatus{}, "no such file", "instance 0 has failed: no such file"},
+		{&argonv1.MachineStatus{Crashes: 1}, "exited", ""},
+		{&argonv1.MachineStatus{DiskSizes: []*argonv1.DiskSize{{VolumeId: "v", Error: "full"}}}, "", "the online resize of volume v has failed: full"},
+	} {
+		m := &argonv1.Machine{Status: tt.status}
+		schema.SetConditions(m, "", tt.failure)
+		if got := instanceFailure(&argonv1.AppStatus{Instances: []*argonv1.Machine{m}}); got != tt.want {
+			t.Errorf("%v: got %q, want %q", tt.status, got, tt.want)
 		}
 	}
 }

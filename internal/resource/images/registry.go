@@ -116,6 +116,7 @@ func validateLogin(r *argonv1.Registry) error {
 
 // revealPassword omits an unreadable password, so that an update can replace it.
 func revealPassword(ctx context.Context, env *resource.Env, st *catalog.State, r, out *argonv1.Registry) {
+	resource.EffectsOf(ctx).ComparedSecret.Store(true)
 	login, _ := Service{Env: env}.Login(ctx, st, r.GetMeta().GetName())
 	out.Spec.Password = login.Password
 }

@@ -13,6 +13,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -204,9 +205,13 @@ func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRe
 		if err != nil {
 			return err
 		}
-		if req.GetCheckpoint() == "" {
+		switch {
+		case req.GetCheckpoint() == "":
 			err = resumeSuspended(m)
-		} else {
+		case resource.RightsOf(ctx, st).In(st.Project()) < authz.Editor:
+			const why = "resuming from a checkpoint replaces the machine's disks, and so requires the editor role"
+			err = resource.Errorf(resource.ReasonNotAllowed, why)
+		default:
 			err = resumeFrom(st, txn, m, req.GetCheckpoint())
 		}
 		if err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // create creates a machine as a client's request would.
@@ -121,8 +122,8 @@ func checkInitialDisks(st *catalog.State, name string, s *argonv1.MachineSpec) e
 	}
 	describes := func(volume string) bool { // An exported machine describes a disk that it also lists.
 		v := catalog.Named(&st.Volumes, volume)
-		return s.GetDiskBytes() <= v.GetSizeBytes() &&
-			slices.Contains([]uint32{0, resource.DefaultReplicas, v.GetDesiredReplicas()}, s.GetReplicas())
+		return s.GetDiskBytes() <= v.GetSizeBytes() && driver.Satisfies(v, s.GetStorage()) &&
+			slices.Contains([]uint32{0, v.GetDesiredReplicas()}, s.GetReplicas())
 	}
 	switch {
 	case len(s.GetDetach()) > 0:
@@ -134,7 +135,7 @@ func checkInitialDisks(st *catalog.State, name string, s *argonv1.MachineSpec) e
 	case own && s.GetImage() == "" && s.GetDiskBytes() == 0:
 		return resource.Invalidf("machine %s: specify the size of the empty disk with --disk", name)
 	case !own && !slices.ContainsFunc(listed, describes):
-		return resource.Invalidf("machine %s: disk size and replica count apply only to a new disk, not to existing volumes", name)
+		return resource.Invalidf("machine %s: storage, disk size and replica count apply only to a new disk, not to existing volumes", name)
 	}
 	return nil
 }

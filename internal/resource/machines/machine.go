@@ -142,6 +142,9 @@ func (s Service) updateMachineTxn(
 		if !proto.Equal(old.GetSpec(), m.GetSpec()) {
 			return standard.Write{Env: s.Env, State: st, Txn: txn}.Put(ctx, Kind(), old, m)
 		}
+		if record.ToRun(old) != record.ToRun(m) { // Clients see that as spec.stopped.
+			m.Meta.Generation++
+		}
 		s.Env.SetChangedBy(ctx, st, m.GetMeta())
 		txn.Put(m)
 		return nil

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -92,17 +90,15 @@ func mediumOf(st *catalog.State, m *catalogv1.Machine, is argonv1.Medium) *catal
 
 // changeMedium replaces the medium in a drive. An empty image name only ejects the medium.
 func changeMedium(w standard.Write, m *catalogv1.Machine, drive argonv1.Medium, image string) error {
-	old := proto.CloneOf(mediumOf(w.State, m, drive))
+	old := mediumOf(w.State, m, drive)
 	if image == "" && old == nil {
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: its %s drive is empty", subject(m), record.FormatEnum(drive))
 	}
-	if err := resource.CheckUnprotected("volume", old.GetMeta()); err != nil {
-		return err
-	}
 	if old != nil {
 		release(m, old.GetMeta().GetId())
-		old.Removing = true // It is removed once the guest has released it.
-		w.Txn.Put(old)
+		if err := volumes.PlanRemove(w.State, w.Txn, old); err != nil { // It goes once the guest has released it.
+			return err
+		}
 	}
 	return insertMedium(w, m, drive, image)
 }

@@ -44,10 +44,25 @@ func keepVolumes(st *catalog.State, m *catalogv1.Machine, had, s *argonv1.Machin
 			}
 		}
 	}
-	if listed, err := resolveVolumes(st, m, s.GetVolumeIds()); err == nil &&
-		slices.Equal(allDisks(st, m, listed), allDisks(st, m, had.GetVolumeIds())) {
-		s.VolumeIds = slices.Clone(had.GetVolumeIds())
+}
+
+// keepDisks is like keepSettings for the list of disks. An unchanged list need not have the machine's own boot disk,
+// because the file that created the machine must still fit it after a restore, or after the removal of the image.
+func keepDisks(st *catalog.State, m *catalogv1.Machine, had, s *argonv1.MachineSpec) error {
+	listed, err := resolveVolumes(st, m, s.GetVolumeIds())
+	if err != nil {
+		return nil // The plan reports the error. An earlier step of "argon apply" may still create the volume.
 	}
+	all, own := allDisks(st, m, listed), apiview.OwnDisk(st, m).GetMeta()
+	omitted := slices.Contains(without(had.GetVolumeIds(), listed), own.GetId())
+	switch {
+	case slices.Equal(all, allDisks(st, m, had.GetVolumeIds())):
+		s.VolumeIds = slices.Clone(had.GetVolumeIds())
+	case omitted && slices.Contains(all, own.GetId()) && !slices.Contains(s.GetDetach(), own.GetName()):
+		const advice = "list it first to keep it, or behind another disk to detach it afterwards"
+		return resource.Invalidf("%s: the new list of disks lacks the boot disk %s: %s", subject(m), own.GetName(), advice)
+	}
+	return nil
 }
 
 // sizedDisk returns the disk to which MachineSpec.disk_bytes applies.
@@ -77,6 +92,9 @@ func resolveVolumes(st *catalog.State, m *catalogv1.Machine, names []string) (id
 func allDisks(st *catalog.State, m *catalogv1.Machine, listed []string) []string {
 	current, own, all := record.DesiredDisks(m), apiview.OwnDisk(st, m).GetMeta().GetId(), slices.Clone(listed)
 	media := without(current, onlyDisks(st, current))
+	if cmp.Or(without(current, media)...) != own {
+		own = "" // It is no longer the boot disk.
+	}
 	dropMedia := func(ids []string) []string { return without(ids, without(media, ids[:min(1, len(ids))])) }
 	for i, id := range dropMedia(current) {
 		mounted := i > 0 && i <= len(m.GetSpec().GetContainer().GetMounts())

@@ -100,7 +100,7 @@ func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	if s.GetStore() != mirrorStore {
 		volume.Name, volume.SizeBytes = sharerecord.RecoveryVolumeName(name), minSize
 	}
-	return &argonv1.AppSpec{Singleton: true, Instances: 1, Template: template, Volumes: []*argonv1.AppVolume{volume}}
+	return &argonv1.AppSpec{Singleton: true, Instances: new(uint32(1)), Template: template, Volumes: []*argonv1.AppVolume{volume}}
 }
 
 func volumeName(app *catalogv1.App) string { return app.GetSpec().GetVolumes()[0].GetName() }

@@ -8,6 +8,7 @@
 package standard
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"slices"
@@ -123,7 +124,7 @@ func (k Rules[R, P]) lookup(st *catalog.State, name string) schema.Object {
 
 func (k Rules[R, P]) byID(st *catalog.State, id string) schema.Object {
 	if k.Records == nil {
-		return st.ByID(k.Name(), id)
+		return cmp.Or(st.ByID(k.Name(), id), st.Lookup(k.Name(), id)) // Until it is stored, the default project has its name as ID.
 	}
 	return k.search(st, (*argonv1.Meta).GetId, id)
 }
@@ -148,6 +149,11 @@ func (k Rules[R, P]) from(st *catalog.State, name string) iter.Seq[schema.Object
 		}
 	}
 	return slices.Values(list)
+}
+
+// Current returns the resource with an ID as a cluster admin sees it, or nil.
+func Current(st *catalog.State, k Kind, id string) schema.Object {
+	return k.Resource(st, authz.Rights{Cluster: authz.Admin}, k.byID(st, id))
 }
 
 func hasRecords(k Kind) bool { return catalog.StoredAs(k.Name()) == k.Name() }

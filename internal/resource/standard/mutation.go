@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
@@ -164,6 +165,8 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 	case err != nil:
 		return "", resource.QuorumError(ctx, err)
 	case earlier != nil && earlier.Digest == content:
+		resource.EffectsOf(ctx).Replayed.Store(true)
+		_ = json.Unmarshal(earlier.Report, w.Report) // A receipt may lack the report.
 		if hasSecrets {
 			w.Warnf("a request with this ID was already carried out, so the secret values in this one were not stored")
 		}
@@ -175,7 +178,11 @@ func (w Write) addOnce(ctx context.Context, k Kind, req Mutation) (id string, er
 	if _, isDeletion := req.(*argonv1.DeleteResourceRequest); err != nil || w.Report.partial || isDeletion && id == caller {
 		return id, err // The receipts of a user are deleted with the user.
 	}
-	return id, w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), catalog.Receipt{Digest: content, RecordID: id})
+	receipt := catalog.Receipt{Digest: content, RecordID: id}
+	if receipt.Report, err = json.Marshal(w.Report); err != nil {
+		return "", err
+	}
+	return id, w.Txn.AddReceipt(ctx, caller, req.GetRequestId(), receipt)
 }
 
 // digest identifies the content of a request. It leaves out secrets, which could be guessed from a hash.

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -14,7 +13,6 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -22,7 +20,7 @@ import (
 type Service struct {
 	Env   *resource.Env
 	Kinds Kinds
-	// Watches counts the watches of each user. Only WatchResources needs it.
+	// Watches counts the watches of each user. Only watches need it.
 	Watches *peerlimit.Counter
 }
 
@@ -75,6 +73,9 @@ func (s Service) list(
 ) (*argonv1.ListResourcesResponse, error) {
 	k, err := s.Kinds.Named(req.GetKind())
 	if err != nil {
+		return nil, err
+	}
+	if err := resource.CheckSelector(req.GetSelector()); err != nil {
 		return nil, err
 	}
 	matches, err := parseFilter(st, k, req.GetFilter())
@@ -138,33 +139,19 @@ func parseFilter(st *catalog.State, k Kind, filter map[string]string) (func(sche
 }
 
 // WatchResources sends the differences between successive lists. A status can depend on any record, so no change of
-// the catalog can be ignored. A watch therefore pauses in proportion to the cost of its last list.
+// the catalog can be ignored.
 func (s Service) WatchResources(
 	ctx context.Context, req *argonv1.WatchResourcesRequest, stream resource.Sender[argonv1.WatchResourcesResponse],
 ) error {
 	if req.GetName() != "" {
 		return s.watchOne(ctx, req, stream)
 	}
-	end, err := s.Env.BeginWatch(ctx, s.Watches)
-	if err != nil {
-		return err
-	}
-	defer end()
 	query := &argonv1.ListResourcesRequest{
 		Kind: req.GetKind(), NamePrefix: req.GetNamePrefix(), Selector: req.GetSelector(), Filter: req.GetFilter(),
 	}
-	var next time.Time
-	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) {
-		if err := backoff.Sleep(ctx, time.Until(next)); err != nil {
-			return nil, err
-		}
-		start := time.Now()
-		res, err := s.list(ctx, st, query)
-		next = resource.NextScan(start, time.Now())
-		return res, err
-	}
+	list := func(st *catalog.State) (*argonv1.ListResourcesResponse, error) { return s.list(ctx, st, query) }
 	var sent []*argonv1.Resource
-	return resource.Watch(ctx, s.Env, list, func(now *argonv1.ListResourcesResponse) error {
+	return resource.WatchList(ctx, s.Env, s.Watches, list, func(now *argonv1.ListResourcesResponse) error {
 		res := difference(sent, now.GetResources())
 		sent = now.GetResources()
 		return stream.Send(res)

@@ -172,7 +172,11 @@ func (w Write) Put(ctx context.Context, k Kind, old, r schema.Object) error {
 	if err := w.resolveReferences(old, r); err != nil {
 		return err
 	}
-	return w.begin(nil).finish(ctx, k, old, r)
+	w = w.begin(nil)
+	if old != nil && !schema.EqualAt(k.derive(w.State, old), k.derive(w.State, r), schema.SpecPath) {
+		w.MarkChanged()
+	}
+	return w.finish(ctx, k, old, r)
 }
 
 // Delete deletes the record that meta names, or begins its cleanup.

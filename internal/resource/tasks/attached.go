@@ -65,6 +65,8 @@ func (c *attachedCall) Sent(response any) {
 	noteProgress(c.task, response)
 }
 
+func (*attachedCall) Started(context.Context) []string { return nil }
+
 func (c *attachedCall) Finish(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

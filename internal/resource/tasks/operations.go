@@ -8,8 +8,12 @@ import (
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
+	"github.com/argon-cluster/argon/internal/resource/stores"
 )
 
 // operation describes an RPC that is recorded as a task.
@@ -34,6 +38,7 @@ type operation struct {
 // operations lists the RPCs that are tasks, by the result of Procedure.
 var operations = map[string]operation{
 	argonv1connect.ImageServiceImportImageProcedure:   {kind: catalog.KindImage, title: "Import image %s", interruptible: true},
+	argonv1connect.ImageServicePullImageProcedure:     {kind: catalog.KindImage, title: "Pull image %s", interruptible: true},
 	argonv1connect.VolumeServiceImportVolumeProcedure: {kind: catalog.KindVolume, title: "Import volume %s", interruptible: true},
 	argonv1connect.VolumeServiceCloneVolumeProcedure:  {kind: catalog.KindVolume, title: "Clone volume %s", interruptible: true},
 	argonv1connect.VolumeServiceExportVolumeProcedure: {kind: catalog.KindVolume, title: "Export volume %s", interruptible: true},
@@ -76,9 +81,12 @@ var operations = map[string]operation{
 		kind: catalog.KindMachine, title: "Live-migrate machine %s", begin: beginMigration, track: trackMigration,
 		cancel: cancelMigration,
 	},
-	argonv1connect.ResourceServiceUpdateResourceProcedure + "#app": rollout("Update app %s"),
-	argonv1connect.AppServiceRollBackAppProcedure:                  rollout("Roll back app %s"),
-	argonv1connect.AppServiceRestartAppProcedure:                   rollout("Restart app %s"),
+	argonv1connect.ResourceServiceCreateResourceProcedure + "#app":   untilReady(apps.Kind(), "Create app %s"),
+	argonv1connect.ResourceServiceCreateResourceProcedure + "#share": untilReady(shares.Kind(), "Create share %s"),
+	argonv1connect.ResourceServiceCreateResourceProcedure + "#store": untilReady(stores.Kind(), "Create store %s"),
+	argonv1connect.ResourceServiceUpdateResourceProcedure + "#app":   rollout("Update app %s"),
+	argonv1connect.AppServiceRollBackAppProcedure:                    rollout("Roll back app %s"),
+	argonv1connect.AppServiceRestartAppProcedure:                     rollout("Restart app %s"),
 	argonv1connect.VolumeServiceScrubVolumeProcedure: {
 		kind: catalog.KindVolume, title: "Scrub volume %s", begin: beginScrub, track: trackScrub,
 	},
@@ -122,6 +130,10 @@ func (o operation) requestedSubject(request any) (kind, name string) {
 	switch r := request.(type) {
 	case *argonv1.ImportImageRequest:
 		name = r.GetHeader().GetName()
+	case *argonv1.PullImageRequest:
+		if _, err := image.ParseReference(r.GetReference()); err == nil { // Other text may contain a password.
+			name = r.GetReference()
+		}
 	case *argonv1.ImportVolumeRequest:
 		name = r.GetHeader().GetName()
 	case *argonv1.ExportVolumeRequest:

@@ -26,7 +26,7 @@ const maxWriters = 512
 const maxRunning = 1000
 
 // Recorder writes the tasks that start on this server, and runs its uploads. It writes in the
-// background, so a catalog failure never fails or delays an operation. It is safe for concurrent use.
+// background, so a catalog failure never fails an operation. It is safe for concurrent use.
 type Recorder struct {
 	permission func(procedure string) *argonv1.Permission
 	writers    peerlimit.Counter
@@ -74,12 +74,15 @@ func (r *Recorder) spawn(t *argonv1.Task, work func(context.Context)) bool {
 	return true
 }
 
-// Call observes one RPC. Its methods never wait for the catalog, and are safe for concurrent use.
+// Call observes one RPC. Its methods are safe for concurrent use, and only Started waits for the catalog.
 type Call interface {
 	// Received reports a request that has been authorized.
 	Received(request any)
 	// Sent reports a response.
 	Sent(response any)
+	// Started returns the names of the tasks that continue after the call, as far as they are recorded before ctx ends.
+	// It must follow Sent.
+	Started(ctx context.Context) []string
 	// Finish reports the result of the call, and returns the error for the caller.
 	Finish(err error) error
 }
@@ -147,6 +150,8 @@ type detachedCall struct {
 	env      *resource.Env
 	draft    *argonv1.Task
 	once     sync.Once
+	// recorded has a channel for each task, which gets its name if the task is recorded, and is then closed.
+	recorded []chan string
 }
 
 func (*detachedCall) Received(any) {}
@@ -159,17 +164,36 @@ func (c *detachedCall) Sent(response any) {
 	}
 	c.once.Do(func() {
 		for _, t := range startedTasks(c.env.View.State(), c.draft, response) {
-			c.recorder.spawn(t, func(ctx context.Context) { c.create(ctx, t) })
+			name := make(chan string, 1)
+			if c.recorder.spawn(t, func(ctx context.Context) { c.create(ctx, t, name) }) {
+				c.recorded = append(c.recorded, name)
+			}
 		}
 	})
 }
 
-func (c *detachedCall) create(ctx context.Context, t *argonv1.Task) {
+func (c *detachedCall) Started(ctx context.Context) (names []string) {
+	for _, recorded := range c.recorded {
+		select {
+		case name, ok := <-recorded:
+			if ok {
+				names = append(names, name)
+			}
+		case <-ctx.Done():
+		}
+	}
+	return names
+}
+
+func (c *detachedCall) create(ctx context.Context, t *argonv1.Task, recorded chan<- string) {
+	defer close(recorded)
 	persist(ctx, c.env, func(ctx context.Context) error {
-		if err := c.env.Store.Tasks.Create(ctx, t); !errors.Is(err, catalog.ErrExists) {
+		err := c.env.Store.Tasks.Create(ctx, t)
+		if err != nil && !errors.Is(err, catalog.ErrExists) { // An attempt that timed out may have been committed.
 			return err
 		}
-		return nil // An attempt that timed out was committed.
+		recorded <- t.GetMeta().GetName()
+		return nil
 	})
 }
 

@@ -30,7 +30,11 @@ func (s Service) ListTasks(ctx context.Context, req *argonv1.ListTasksRequest) (
 	}
 	rights := resource.RightsOf(ctx, st)
 	project, named := resource.RequestedProject(ctx)
-	list, next, err := resource.Page(req, resource.FromSlice(slices.Collect(st.Tasks.Values()), newestFirst), func(t *argonv1.Task) bool {
+	all := slices.Collect(st.Tasks.Values())
+	for j := range st.BackupJobs.Values() {
+		all = append(all, fromJob(j))
+	}
+	list, next, err := resource.Page(req, resource.FromSlice(all, newestFirst), func(t *argonv1.Task) bool {
 		return Readable(st, rights, t) && (!named || ownerOf(t) == record.ProjectName(project)) &&
 			resource.MatchesAny(t.GetState(), req.GetStates())
 	})
@@ -61,6 +65,9 @@ func (s Service) find(ctx context.Context, name string) (*catalog.State, *argonv
 		return nil, nil, err
 	}
 	t := st.Tasks.Get(strings.ToUpper(name))
+	if j := st.BackupJobs.Get(strings.ToUpper(name)); j != nil {
+		t = fromJob(j)
+	}
 	if t == nil || !Readable(st, resource.RightsOf(ctx, st), t) {
 		return nil, nil, resource.NotFound(catalog.KindTask, name)
 	}
@@ -72,6 +79,9 @@ func (s Service) CancelTask(ctx context.Context, req *argonv1.CancelTaskRequest)
 	st, t, err := s.find(ctx, req.GetName())
 	if err != nil {
 		return nil, err
+	}
+	if t.GetKind() == catalog.KindBackupJob {
+		return cancelJob(ctx, s.Env, t.GetSubjectName())
 	}
 	if needs := s.Recorder.permission(t.GetProcedure()); !resource.RightsOf(ctx, st).Permits(needs, t.GetMeta().GetProject()) {
 		return nil, resource.Errorf(resource.ReasonNotAllowed, "canceling task %s requires the %s role",

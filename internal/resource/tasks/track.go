@@ -8,12 +8,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -60,7 +62,8 @@ func advance(st *catalog.State, t *argonv1.Task) *argonv1.Task {
 
 func subjectRemoved(st *catalog.State, t *argonv1.Task) bool {
 	id := t.GetSubjectId()
-	return t.GetKind() != catalog.KindCluster && !st.Machines.Has(id) && !st.Apps.Has(id) && !st.Volumes.Has(id) && !st.Servers.Has(id)
+	return t.GetKind() != catalog.KindCluster && !st.Machines.Has(id) && !st.Apps.Has(id) && !st.Volumes.Has(id) &&
+		!st.Servers.Has(id) && !st.Stores.Has(id)
 }
 
 // trackRunner fails an attached task whose daemon is gone. A lease that predates the task may belong
@@ -283,4 +286,22 @@ func trackKeyRotation(st *catalog.State, t *argonv1.Task) {
 	default:
 		setProgress(t, "re-encrypting secrets", 0, 0)
 	}
+}
+
+// untilReady returns an operation that follows the conditions of its subject.
+func untilReady(k standard.Kind, title string) operation {
+	return operation{kind: k.Name(), title: title, track: func(st *catalog.State, t *argonv1.Task) {
+		r := standard.Current(st, k, t.GetSubjectId())
+		if r == nil {
+			return // advance ends the task when the record is gone.
+		}
+		switch ready := schema.Condition(r, schema.Ready); {
+		case ready.GetHolds():
+			end(t, succeeded, "ready")
+		case schema.Condition(r, schema.Failed).GetHolds():
+			end(t, failed, ready.GetMessage())
+		default:
+			setProgress(t, ready.GetMessage(), 0, 0)
+		}
+	}}
 }

@@ -21,7 +21,7 @@ import (
 func Kind() standard.Kind {
 	return standard.Rules[*catalogv1.Volume, *argonv1.Volume]{
 		Derive: func(st *catalog.State, v *catalogv1.Volume) proto.Message { return apiview.VolumeSpec(st, v) },
-		Check:  keepStore, Expand: expand, Delete: planDeletion, View: apiview.Volume,
+		Check:  keepStore, Expand: expand, Plan: checkProtectable, Delete: planDeletion, View: apiview.Volume,
 	}
 }
 
@@ -172,6 +172,14 @@ func awaitRemoval(ctx context.Context, env *resource.Env, meta *argonv1.Meta) er
 	}
 	if problem := driver.ImageProblem(st.Volumes.Get(meta.GetId())); problem != "" {
 		return resource.Errorf(resource.ReasonInterrupted, "the removal of %s continues in the background: %s", subject(meta), problem)
+	}
+	return nil
+}
+
+// checkProtectable refuses deletion protection for a volume that is removed with its checkpoint or its restore job.
+func checkProtectable(_ context.Context, w standard.Write, old, v *catalogv1.Volume) error {
+	if v.GetMeta().GetDeletionProtection() && !old.GetMeta().GetDeletionProtection() {
+		return CheckNotInternal(w.State, old, "cannot protect")
 	}
 	return nil
 }

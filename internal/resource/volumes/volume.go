@@ -245,7 +245,8 @@ func NameConflict(st *catalog.State, v *catalogv1.Volume) error {
 			fmt.Errorf("volume %q already exists as a disk of %s: choose another name", name, DescribeOwner(m)))
 	}
 	return resource.NewError(detail,
-		fmt.Errorf("volume %q already exists and is not attached to a machine; use it with --volume %s, choose another name, or remove it",
+		fmt.Errorf("volume %q already exists and is not attached to a machine; "+
+			"use it with --volume %s or spec.volumeIds in place of the image, choose another name, or remove it",
 			name, name)).
 		Suggest(resource.Remedy(resource.ActionRemove, "volume", name))
 }

@@ -420,7 +420,7 @@ func SameRuntime(is, next *argonv1.MachineSpec) bool {
 func SameInstances(a, b *argonv1.AppSpec) bool {
 	a, b = proto.CloneOf(a), proto.CloneOf(b)
 	for _, s := range []*argonv1.AppSpec{a, b} {
-		s.Instances, s.Everywhere, s.AllowMessaging = 0, false, nil
+		s.Instances, s.Everywhere, s.AllowMessaging = nil, false, nil
 		s.Zone, s.ServerLabels, s.MinAvailable = "", nil, 0
 		s.UpdateDeadline, s.OnUpdateFailure = nil, argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_UNSPECIFIED
 		s.UpdateOrder, s.DependsOn, s.BackupHooks = argonv1.UpdateOrder_UPDATE_ORDER_UNSPECIFIED, nil, nil

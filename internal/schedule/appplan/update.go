@@ -34,13 +34,19 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 
 // RolledBack returns the spec that an app has after a rollback to the previous spec. These settings
 // keep their current values: the number of instances, singleton mode, the update policy, the
-// dependencies, the backup hooks, and the list of apps that may join the messaging group.
+// dependencies, the backup hooks, the sizes and replica counts of volumes, and the list of apps
+// that may join the messaging group.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	s := proto.CloneOf(previous)
-	s.Instances, s.Everywhere, s.Singleton = current.GetInstances(), current.GetEverywhere(), current.GetSingleton()
+	s.Instances, s.Everywhere, s.Singleton = proto.CloneOf(current).Instances, current.GetEverywhere(), current.GetSingleton()
 	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
 	s.UpdateOrder, s.DependsOn = current.GetUpdateOrder(), proto.CloneOf(current).GetDependsOn()
 	s.AllowMessaging, s.MinAvailable = slices.Clone(current.GetAllowMessaging()), current.GetMinAvailable()
+	for _, v := range s.GetVolumes() {
+		if i := IndexOfVolume(current.GetVolumes(), v); i >= 0 {
+			v.SizeBytes, v.Replicas = current.GetVolumes()[i].GetSizeBytes(), current.GetVolumes()[i].GetReplicas()
+		}
+	}
 	// Without host devices, an editor may have set the hooks, so they must not gain access to devices.
 	if len(current.GetTemplate().GetContainer().GetDevices()) > 0 || len(s.GetTemplate().GetContainer().GetDevices()) == 0 {
 		s.BackupHooks = proto.CloneOf(current.GetBackupHooks())

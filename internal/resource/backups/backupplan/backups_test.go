@@ -66,7 +66,7 @@ func TestCoverage(t *testing.T) {
 	st.Machines.Put("vm", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "vm", Name: "vm", Labels: prod}, Spec: &argonv1.MachineSpec{VolumeIds: []string{"disk"}}})
 	mounts := []*argonv1.AppVolume{{Name: "shared"}}
 	st.Apps.Put("init", &catalogv1.App{Meta: meta("init"), Spec: &argonv1.AppSpec{Job: &argonv1.Job{Tasks: 1}, Volumes: mounts}})
-	st.Apps.Put("web", &catalogv1.App{Meta: meta("web"), Spec: &argonv1.AppSpec{Instances: 1, Volumes: mounts}})
+	st.Apps.Put("web", &catalogv1.App{Meta: meta("web"), Spec: &argonv1.AppSpec{Instances: new(uint32(1)), Volumes: mounts}})
 	p := putPolicy(st, &argonv1.BackupPolicySpec{Selector: prod})
 
 	expect(t, Covered(st, p), record.FormatSubject, "cluster machine/vm")
@@ -188,8 +188,8 @@ func TestEachVolumeHasOneOwner(t *testing.T) {
 	for name, spec := range map[string]*argonv1.AppSpec{
 		"cleanup": {Job: &argonv1.Job{Tasks: 1}, Volumes: perInstance},
 		"report":  {Job: &argonv1.Job{Tasks: 1}, Volumes: []*argonv1.AppVolume{{Name: "db-2024"}}},
-		"db":      {Instances: 1, Volumes: perInstance},
-		"other":   {Instances: 1, Volumes: []*argonv1.AppVolume{{Name: "db-3"}}},
+		"db":      {Instances: new(uint32(1)), Volumes: perInstance},
+		"other":   {Instances: new(uint32(1)), Volumes: []*argonv1.AppVolume{{Name: "db-3"}}},
 	} {
 		st.Apps.Put(name, &catalogv1.App{Meta: meta(name), Spec: spec})
 	}
