@@ -51,6 +51,11 @@ func TestCrashIsNoticed(t *testing.T) {
 				if now, err := g.Status(ctx); now != got {
 					t.Errorf("after an attempt to resume: got %+v, %v; want %+v", now, err, got)
 				}
+				expired, cancel := context.WithTimeout(ctx, 0)
+				defer cancel()
+				if now, err := g.Status(expired); now != got {
+					t.Errorf("without a reply: got %+v, %v; want %+v", now, err, got)
+				}
 				checkOutputIsLogged(t, g)
 			})
 		}

@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -48,6 +49,10 @@ func (r *runControl) Status(ctx context.Context) (s hypervisor.Status, err error
 	})
 	if err != nil && halted.Load() {
 		return hypervisor.Status{State: hypervisor.Halted}, nil
+	}
+	// QEMU queues its reply behind the events of a flood, so the guest that causes them could delay its own verdict.
+	if crash := r.monitor.crash.Load(); crash != nil && errors.Is(err, context.DeadlineExceeded) {
+		return hypervisor.Status{State: hypervisor.Crashed, Reason: *crash}, nil
 	}
 	return s, err
 }
