@@ -201,6 +201,11 @@ func (c Service) Apply(ctx context.Context, req *argonv1.ApplyRequest, stream re
 	if err != nil {
 		return err
 	}
+	if len(req.GetSteps()) == 0 { // No plan has validated and ordered the steps.
+		if err := c.dryRun(ctx, assumeHandovers(c.Env.CachedState(ctx), steps), now, steps); err != nil {
+			return err
+		}
+	}
 	if err := c.handOver(ctx, now, steps); err != nil {
 		return err
 	}

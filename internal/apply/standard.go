@@ -126,7 +126,8 @@ func (c Service) execute(ctx context.Context, s Step, report *argonv1.ApplyRespo
 	res, err := mutate(ctx, c, c.Resources.UpdateResource, s.update())
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	report.UpdatedApps, report.PendingRestart = res.GetUpdatedApps(), res.GetPendingRestart()
-	if err == nil && s.isComposeService() && s.appSpec().GetJob().GetSchedule() == "" { // as "docker compose up" does
+	runsNow := s.appSpec().GetJob().GetSchedule() == "" && !s.appSpec().GetStopped()
+	if err == nil && s.isComposeService() && runsNow { // as "docker compose up" does
 		_, err = mutate(ctx, c, c.Apps.StartApp, &argonv1.StartAppRequest{Name: s.Name})
 	}
 	return err

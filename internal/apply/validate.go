@@ -67,8 +67,10 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			steps[i].conflict = err
 			postpone(steps[i:])
 			i--
+		case s.conflict == nil && firstConflict(steps[i:]) != nil: // Either error may have caused the other.
+			return resource.PrefixError(firstConflict(steps[i:]).Error()+"; also", err)
 		default:
-			return cmp.Or(firstConflict(steps[i:]), err) // The step may depend on one that was postponed.
+			return err
 		}
 	}
 	return nil

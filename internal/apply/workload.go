@@ -119,10 +119,11 @@ func newUser(key resource.Object, request proto.Message) user {
 	return u
 }
 
-// afterApplying returns an existing resource with the references that it has once a document is applied.
+// afterApplying returns an existing resource with the references that it has once a document is applied. A running
+// machine keeps its disks, because the guest may not release them.
 func afterApplying(have schema.Object, d *Document) schema.Object {
 	r := proto.CloneOf(have)
-	if m, ok := r.(*argonv1.Machine); ok && m.GetStatus() != nil {
+	if m, ok := r.(*argonv1.Machine); ok && m.GetStatus() != nil && m.GetStatus().GetAssignedServerId() == "" {
 		listed := func(name string) bool { return slices.Contains(m.GetSpec().GetVolumeIds(), name) }
 		m.Status.VolumeNames = slices.DeleteFunc(m.Status.VolumeNames, listed)
 	}

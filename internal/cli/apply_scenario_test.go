@@ -60,7 +60,7 @@ func TestApplyScenarios(t *testing.T) {
 		},
 		"a boot disk is detached only on purpose": {
 			{input: machine("diskBytes: 8MiB, bootUrl: 'http://192.0.2.1/b', model: {boot: network}")},
-			{input: machine("volumeIds: [data]"), code: 1, want: "lacks the boot disk m"},
+			{input: machine("volumeIds: [data]"), want: "[m] → [m, data]"},
 			{input: machine("volumeIds: [data, m]")},
 			{input: machine("volumeIds: [data]"), want: "[data, m] → [data]"},
 			{input: machine("networks: []"), want: "keeps its networks"},

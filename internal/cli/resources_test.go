@@ -90,7 +90,8 @@ func TestGetAndDiff(t *testing.T) {
 	a.expect("", "get volume data -o yaml", 0, "---\nkind: volume\nname: data\nspec:\n  sizeBytes: 8MiB\n")
 	a.expect("", "get machine -o json", 0, `"name": "target"`)
 	a.expect("", "get machine nothing", 1, "nothing")
-	a.expect("", "get image debian -o yaml", 1, "unknown kind")
+	a.expect("", "get image debian -o yaml", 1, "argon image ls")
+	a.expect("", "get bogus", 1, "unknown kind")
 	if got := a.argon("", "get", "all", "-l", "key=value"); strings.Count(got, "\n") != 2 || !strings.Contains(got, "target") {
 		t.Errorf("the selector lists\n%s", got)
 	}

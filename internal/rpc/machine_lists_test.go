@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -98,4 +99,15 @@ func TestInterruptedShareRemovalIncludesTheVolume(t *testing.T) {
 	if v := catalog.Named(&st.Volumes, "share-files"); v != nil && !v.GetRemoving() {
 		t.Error("the share is being removed, but its volume is not")
 	}
+}
+
+func TestApplyWithoutPlanMovesDisk(t *testing.T) {
+	const machines = "{kind: machine, name: a, volumeIds: [%s]}\n---\n{kind: machine, name: b, %s}"
+	w := newTenants(t)
+	w.addNetworks()
+	w.root.create("volume", "v", `{"sizeBytes": 1048576}`)
+	w.root.ok("CreateMachine", newMachine, "a", "")
+	w.root.ok("CreateMachine", newMachine, "b", `, "volumeIds": ["v"]`)
+	w.root.fails("cpus", "Apply", "%s", manifest(fmt.Sprintf(machines, "v", "volumeIds: [], cpus: 999")))
+	w.root.ok("Apply", "%s", manifest(fmt.Sprintf(machines, "v", "volumeIds: []")))
 }

@@ -109,6 +109,15 @@ test("run an app, follow its logs, open a shell, update it and roll back", async
   await expectShell(page);
 });
 
+test("a singleton has one instance", async ({ page }) => {
+  await page.goto("/apps");
+  await button(page, "Run app").click();
+  await page.getByLabel("Singleton").check();
+  await submit(page, { Name: "single", Image: "busybox", Arguments: "sleep\n3600" });
+  await expectState(page, "running");
+  await expect(page.getByRole("main")).toContainText(/1 ?(of|\/) ?1/);
+});
+
 test("removing a volume lists its snapshots first", async ({ page }) => {
   await page.goto("/storage");
   await perform(page, "Create volume", { Name: "scratch", Size: "16MiB" });

@@ -73,16 +73,13 @@ func expandRunState(ctx context.Context, w standard.Write, old, app *catalogv1.A
 	if old != nil {
 		old.Spec.Stopped = false
 	}
-	if err := expand(ctx, w, old, app); err != nil {
-		return err
-	}
 	if stopped {
 		app.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	} else if wasStopped {
 		app.Desired = argonv1.DesiredState_DESIRED_STATE_RUNNING
 		resumeUpdate(app)
 	}
-	return nil
+	return expand(ctx, w, old, app)
 }
 
 // warnOfReplicas reports the replica counts that have no effect, because a new mount names an existing volume.
@@ -112,12 +109,12 @@ func planCreation(st *catalog.State, app *catalogv1.App) error {
 	if name := app.GetMeta().GetName(); catalog.Named(&st.Machines, name) != nil { // They share one namespace in networks.
 		return resource.AlreadyExists(catalog.KindMachine, name)
 	}
-	app.Desired, app.Revision = argonv1.DesiredState_DESIRED_STATE_RUNNING, 1
+	app.Desired, app.Revision = cmp.Or(app.GetDesired(), argonv1.DesiredState_DESIRED_STATE_RUNNING), 1
 	if s := app.GetSpec(); s.GetJob() != nil {
 		s.Job.Tasks = max(s.GetJob().GetTasks(), 1)
 	}
 	defaultInstances(app.GetSpec(), 1)
-	if err := planApp(st, app); err != nil {
+	if err := planApp(st, app); err != nil || app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		return err
 	}
 	return checkJobCanRun(st, app)

@@ -54,9 +54,7 @@ func checkRequest(ctx context.Context, w standard.Write, old, m *catalogv1.Machi
 	if old == nil {
 		return setDefaults(w.State, m)
 	}
-	if err := keepSettings(w, old, m); err != nil {
-		return err
-	}
+	keepSettings(w, old, m)
 	if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
 		return checkSpec(m.GetMeta().GetName(), s) // This refuses 0, which the default would replace.
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 // keepSettings gives the spec of an update its canonical form, so that a spec which created a machine never changes it.
-func keepSettings(w standard.Write, old, m *catalogv1.Machine) error {
+func keepSettings(w standard.Write, old, m *catalogv1.Machine) {
 	had, s := old.GetSpec(), m.GetSpec()
 	if !w.Masks("spec.cpus") { // In an app's template, 0 is a valid setting, so the field is not declared as computed.
 		s.Cpus = cmp.Or(s.GetCpus(), had.GetCpus())
@@ -42,7 +42,7 @@ func keepSettings(w standard.Write, old, m *catalogv1.Machine) error {
 	schema.OmitEmpty(s)
 	stored := w.State.Machines.Get(m.GetMeta().GetId())
 	keepVolumes(w.State, stored, had, s)
-	return keepDisks(w.State, stored, had, s)
+	keepDisks(w, stored, had, s)
 }
 
 // update is the change of one machine.

@@ -46,23 +46,21 @@ func keepVolumes(st *catalog.State, m *catalogv1.Machine, had, s *argonv1.Machin
 	}
 }
 
-// keepDisks is like keepSettings for the list of disks. An unchanged list need not have the machine's own boot disk,
-// because the file that created the machine must still fit it after a restore, or after the removal of the image.
-func keepDisks(st *catalog.State, m *catalogv1.Machine, had, s *argonv1.MachineSpec) error {
-	listed, err := resolveVolumes(st, m, s.GetVolumeIds())
-	if err != nil {
-		return nil // The plan reports the error. An earlier step of "argon apply" may still create the volume.
-	}
-	all, own := allDisks(st, m, listed), apiview.OwnDisk(st, m).GetMeta()
-	omitted := slices.Contains(without(had.GetVolumeIds(), listed), own.GetId())
-	switch {
-	case slices.Equal(all, allDisks(st, m, had.GetVolumeIds())):
+// keepDisks is the part of keepSettings for the list of disks. A list need not have the machine's own boot disk, because
+// the file that created the machine must still fit it after an installation, a restore or the removal of the image.
+func keepDisks(w standard.Write, m *catalogv1.Machine, had, s *argonv1.MachineSpec) {
+	listed, err := resolveVolumes(w.State, m, s.GetVolumeIds())
+	all, own := allDisks(w.State, m, listed), apiview.OwnDisk(w.State, m).GetMeta()
+	isOwn := func(name string) bool { return name == own.GetName() || name == own.GetId() }
+	omitted := slices.ContainsFunc(had.GetVolumeIds(), isOwn) &&
+		!slices.ContainsFunc(slices.Concat(s.GetVolumeIds(), s.GetDetach()), isOwn)
+	switch at := slices.IndexFunc(all, isOwn); {
+	case err == nil && slices.Equal(all, allDisks(w.State, m, had.GetVolumeIds())): // The plan reports the error.
 		s.VolumeIds = slices.Clone(had.GetVolumeIds())
-	case omitted && slices.Contains(all, own.GetId()) && !slices.Contains(s.GetDetach(), own.GetName()):
-		const advice = "list it first to keep it, or behind another disk to detach it afterwards"
-		return resource.Invalidf("%s: the new list of disks lacks the boot disk %s: %s", subject(m), own.GetName(), advice)
+	case omitted && at >= 0:
+		s.VolumeIds = slices.Insert(s.VolumeIds, min(at, len(s.VolumeIds)), own.GetId())
+		w.Warnf("%s keeps its boot disk %s: to detach that disk, first list it behind another one", subject(m), own.GetName())
 	}
-	return nil
 }
 
 // sizedDisk returns the disk to which MachineSpec.disk_bytes applies.

@@ -288,20 +288,37 @@ func trackKeyRotation(st *catalog.State, t *argonv1.Task) {
 	}
 }
 
-// untilReady returns an operation that follows the conditions of its subject.
+// readyDeadline limits how long the task of a creation waits. The cluster keeps trying afterwards.
+const readyDeadline = 10 * time.Minute
+
+// untilReady returns an operation that follows the conditions of a new resource.
 func untilReady(k standard.Kind, title string) operation {
-	return operation{kind: k.Name(), title: title, track: func(st *catalog.State, t *argonv1.Task) {
-		r := standard.Current(st, k, t.GetSubjectId())
-		if r == nil {
-			return // advance ends the task when the record is gone.
-		}
-		switch ready := schema.Condition(r, schema.Ready); {
-		case ready.GetHolds():
-			end(t, succeeded, "ready")
-		case schema.Condition(r, schema.Failed).GetHolds():
-			end(t, failed, ready.GetMessage())
-		default:
-			setProgress(t, ready.GetMessage(), 0, 0)
-		}
-	}}
+	return operation{
+		kind: k.Name(), title: title,
+		begin: func(_ *catalog.State, _ *argonv1.Task, response any) bool {
+			return response.(appResponse).GetApp().GetSpec().GetJob() == nil // A job may run for any time.
+		},
+		track: func(st *catalog.State, t *argonv1.Task) {
+			trackConditions(t, standard.Current(st, k, t.GetSubjectId()))
+		},
+		expire: func(_ *catalog.State, t *argonv1.Task, now time.Time) {
+			if now.Sub(t.GetMeta().GetCreated().AsTime()) >= readyDeadline {
+				end(t, failed, fmt.Sprintf("still not ready after %v: %s", readyDeadline, t.GetProgress().GetPhase()))
+			}
+		},
+	}
+}
+
+func trackConditions(t *argonv1.Task, r schema.Object) {
+	if r == nil {
+		return // advance ends the task when the record is gone.
+	}
+	switch ready := schema.Condition(r, schema.Ready); {
+	case ready.GetHolds():
+		end(t, succeeded, "ready")
+	case schema.Condition(r, schema.Failed).GetHolds():
+		end(t, failed, ready.GetMessage())
+	default:
+		setProgress(t, ready.GetMessage(), 0, 0)
+	}
 }

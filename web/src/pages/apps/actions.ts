@@ -88,7 +88,7 @@ export const runApp = (job: boolean) =>
     request: async (v, submission) => ({
       name: v.name,
       spec: {
-        instances: Number(v.instances),
+        instances: job || v.singleton ? undefined : Number(v.instances),
         singleton: !!v.singleton,
         ...parseLifecycle(v),
         volumes: lines(v.volumes).map(parseVolume),
