@@ -115,7 +115,7 @@ test("a singleton has one instance", async ({ page }) => {
   await page.getByLabel("Singleton").check();
   await submit(page, { Name: "single", Image: "busybox", Arguments: "sleep\n3600" });
   await expectState(page, "running");
-  await expect(page.getByRole("main")).toContainText(/1 ?(of|\/) ?1/);
+  await expect(page.getByRole("main")).toContainText("1 of 1");
 });
 
 test("removing a volume lists its snapshots first", async ({ page }) => {
