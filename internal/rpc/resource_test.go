@@ -230,7 +230,6 @@ func TestStandardMethods(t *testing.T) {
 	w.addTargetRecord()
 	w.addNetworks()
 	w.changeServer("A", func(s *argonv1.Server) { s.Capabilities = append(s.Capabilities, record.CapNFSServer) })
-	w.env.Instances = keylessInstances{}
 	w.must(second(w.importImage(&argonv1.ImportImageRequest_Header{Name: "disk"}, disk(resource.MiB))))
 	for _, kind := range schema.Kinds() {
 		if kind == "store" || kind == "image" { // A store needs Ceph, and only an import creates an image.

@@ -41,6 +41,7 @@ func newTenants(t *testing.T) *tenants {
 	t.Helper()
 	w := &tenants{fixture: newFixture(t)}
 	w.env.Now = func() time.Time { return time.Now().Add(time.Duration(w.skew.Load())) }
+	w.env.Instances = keylessInstances{}
 	withKeys(w.fixture)
 	w.agents()
 	w.api = New(w.local, w.env.Log)
