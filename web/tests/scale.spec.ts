@@ -48,16 +48,13 @@ test("10,000 machines with hostile guest agents", async ({ page }) => {
   await logInAsAdmin(page);
   const body = simulatedStream(10_000);
   let sent = 0;
-  let rendered = false;
   await page.route("**/WatchCluster", async (route) => {
-    // The previous page may take a stream, and a slow page may give one up. Later reconnects stay pending.
-    if (rendered) return;
+    if (sent) return; // The reconnect stays pending.
     sent = Date.now();
     await route.fulfill({ body, contentType: "application/connect+proto" });
   });
   await page.goto("/machines");
   await page.waitForFunction(() => document.querySelector("tbody a"));
-  rendered = true;
   console.log(`rendered ${Date.now() - sent} ms after the data was sent`);
   console.log(`longest frame while scrolling: ${await page.locator(".table").evaluate(scrollThrough)} ms`);
   await expect(link(page, "vm-09999")).toBeInViewport();
