@@ -107,7 +107,8 @@ func TestApplyWithoutPlanMovesDisk(t *testing.T) {
 	w.addNetworks()
 	w.root.create("volume", "v", `{"sizeBytes": 1048576}`)
 	w.root.ok("CreateMachine", newMachine, "a", "")
-	w.root.ok("CreateMachine", newMachine, "b", `, "volumeIds": ["v"]`)
+	w.root.ok("CreateMachine", newMachine, "b", "")
+	w.root.attach("b", "v")
 	w.root.fails("cpus", "Apply", "%s", manifest(fmt.Sprintf(machines, "v", "volumeIds: [], cpus: 999")))
 	w.root.ok("Apply", "%s", manifest(fmt.Sprintf(machines, "v", "volumeIds: []")))
 }
