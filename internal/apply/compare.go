@@ -209,9 +209,10 @@ func mergeList(present []any, want, have protoreflect.List) {
 func matchElements(want, have protoreflect.List) map[int]protoreflect.Message {
 	type pair struct{ wanted, had, similarity int }
 	var pairs []pair
+	keys := schema.ListKeys(have.NewElement().Message().Descriptor())
 	for i := range want.Len() {
 		for j := range have.Len() {
-			if w, h := want.Get(i).Message(), have.Get(j).Message(); sameKeys(w, h) {
+			if w, h := want.Get(i).Message(), have.Get(j).Message(); sameKeys(keys, w, h) {
 				pairs = append(pairs, pair{i, j, similarity(w, h)})
 			}
 		}
@@ -226,7 +227,7 @@ func matchElements(want, have protoreflect.List) map[int]protoreflect.Message {
 	return matches
 }
 
-// similarity counts the strings that two elements have in common. Sizes and flags do not tell elements apart.
+// similarity counts the strings that two elements have in common. Sizes and flags do not identify an element.
 func similarity(want, have protoreflect.Message) (n int) {
 	for f, v := range want.Range {
 		if f.Kind() == protoreflect.StringKind && schema.Satisfies(f, have.Get(f), v) {
@@ -236,8 +237,8 @@ func similarity(want, have protoreflect.Message) (n int) {
 	return n
 }
 
-func sameKeys(a, b protoreflect.Message) bool {
-	return !slices.ContainsFunc(schema.ListKeys(a.Descriptor()), func(key protoreflect.FieldDescriptor) bool {
+func sameKeys(keys []protoreflect.FieldDescriptor, a, b protoreflect.Message) bool {
+	return !slices.ContainsFunc(keys, func(key protoreflect.FieldDescriptor) bool {
 		return !schema.Satisfies(key, b.Get(key), a.Get(key))
 	})
 }

@@ -171,7 +171,7 @@ func (s Step) setImage(name string) {
 	}
 }
 
-// assumeImage replaces an image that has yet to be imported with one that suits every app and server.
+// assumeImage replaces an image that has yet to be imported with a placeholder that suits every app and server.
 func (c Service) assumeImage(st *catalog.State, of *argonv1.Container) *catalog.State {
 	i := &catalogv1.Image{
 		Meta: st.NewMeta(strings.ToLower(catalog.NewID())), SourceFormat: string(image.App),

@@ -81,8 +81,8 @@ func isInUse(err error) bool {
 	return ok && failure.Detail.GetReason() == resource.ReasonInUse
 }
 
-// postpone moves the first step behind the following steps of its kind. It stays ahead of those that were postponed
-// earlier, which may be waiting for it.
+// postpone moves the first step behind the following steps of its kind. It stays ahead of the steps that were
+// postponed earlier, which may be waiting for it.
 func postpone(steps []Step) {
 	for i := 1; i < len(steps) && steps[i].rank() == steps[i-1].rank() && steps[i].conflict == nil; i++ {
 		steps[i-1], steps[i] = steps[i], steps[i-1]

@@ -171,7 +171,7 @@ func describeRequest(e *argonv1.Event, request any) {
 	}
 }
 
-// describeOutcome says what a call has changed, or returns "".
+// describeOutcome describes the changes of a call, or returns "".
 func (c auditedCall) describeOutcome(effects *resource.Effects, dryRun bool) string {
 	res, isWrite := c.response.(interface{ GetResource() *argonv1.Resource })
 	switch {
