@@ -12,7 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// Satisfies reports whether the value that a resource has in a field is the one that a client wants, by the field's
+// Satisfies reports whether a field's current value matches the value that a client requests, under the field's
 // argonv1.Equivalence.
 func Satisfies(f protoreflect.FieldDescriptor, have, want protoreflect.Value) bool {
 	rule := proto.GetExtension(f.Options(), argonv1.E_Equivalence).(*argonv1.Equivalence)

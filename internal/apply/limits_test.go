@@ -1,6 +1,8 @@
 package apply
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -50,5 +52,13 @@ func TestRequestIsLimitedAsAWhole(t *testing.T) {
 		if got := fmt.Sprint(err); !strings.Contains(got, want) || strings.Count(got, "\n") >= maxProblems {
 			t.Errorf("error = %.200s, want at most %d lines with %q", got, maxProblems, want)
 		}
+	}
+}
+
+func TestCanceledPlanStops(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := (Service{}).dryRun(ctx, nil, nil, make([]Step, 1)); !errors.Is(err, context.Canceled) {
+		t.Errorf("error = %v, want the cancellation", err)
 	}
 }

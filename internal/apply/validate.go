@@ -63,7 +63,7 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 		switch next, err := c.Resources.Preview(ctx, st, s.mutation()); {
 		case err == nil:
 			st, exact = next, exact && s.Kind != catalog.KindStore // A store takes time to become usable.
-		case s.conflict == nil && isInUse(err):
+		case s.conflict == nil && resource.DetailOf(err).GetReason() == resource.ReasonInUse:
 			steps[i].conflict = err
 			postpone(steps[i:])
 			i--
@@ -74,11 +74,6 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 		}
 	}
 	return nil
-}
-
-func isInUse(err error) bool {
-	failure, ok := errors.AsType[*resource.Error](err)
-	return ok && failure.Detail.GetReason() == resource.ReasonInUse
 }
 
 // postpone moves the first step behind the following steps of its kind. It stays ahead of the steps that were

@@ -156,7 +156,7 @@ func toReferenced(project string, ref schema.Reference) string {
 	return "reference/" + ref.Kind + "/" + scopeOf(ref.Kind, project) + "/" + ref.Name
 }
 
-// withReferences adds the index keys of the references that the schema declares to those that linksOf returns.
+// withReferences extends linksOf with an index key for each reference that the schema declares.
 func withReferences[T Record](linksOf func(T) []string) func(T) []string {
 	var none T
 	referencesOf := sync.OnceValue(func() func(proto.Message) []schema.Reference { return schema.IndexedReferences(none) })

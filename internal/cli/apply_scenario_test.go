@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -74,6 +75,12 @@ func TestApplyScenarios(t *testing.T) {
 			{args: "get all -l k=v -o yaml", want: "name: s\nexternal: true"},
 			{args: "get all -l k!=v", code: 1, want: "negation"},
 		},
+		"a medium with a clone stays inserted": {
+			{input: machine("image: debian, cd: cd")},
+			{args: "snapshot create m-cd s"},
+			{input: "{kind: volume, name: copy, snapshotVolume: m-cd, snapshot: s}"},
+			{input: machine("cd: ''"), code: 1, want: "copy"},
+		},
 		"priorities shift": {{input: rules(1)}, {input: rules(2)}, {input: rules(2), want: unchanged}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -81,6 +88,21 @@ func TestApplyScenarios(t *testing.T) {
 			for _, s := range steps {
 				a.expect(s.input, cmp.Or(s.args, "apply -f - --no-wait"), s.code, s.want)
 			}
+		})
+	}
+}
+
+// The document that created a resource must also describe it completely, whatever the cluster has filled in.
+func TestReplaceKeepsDefaults(t *testing.T) {
+	t.Parallel()
+	for kind, documents := range baseDocuments {
+		t.Run(kind, func(t *testing.T) {
+			a := newApplyTester(t)
+			fields, hasBraces := strings.CutPrefix(documents[0], "{")
+			if !hasBraces {
+				fields += "}"
+			}
+			a.must(a.applyTwice("{kind: " + kind + ", name: a, replace: true, " + fields))
 		})
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// Effects records what the audit log cannot tell from a call's request and result. It is safe for concurrent use.
+// Effects records a call's side effects for the audit log. It is safe for concurrent use.
 type Effects struct {
 	// Committed is set once the call may have changed the catalog. The call may still fail or be canceled.
 	Committed atomic.Bool

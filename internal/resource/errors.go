@@ -180,6 +180,14 @@ func PrefixError(what string, err error) error {
 	return fmt.Errorf("%s: %w", what, err)
 }
 
+// DetailOf returns the details of the *Error that err wraps, or nil.
+func DetailOf(err error) *argonv1.ErrorDetail {
+	if coded, ok := errors.AsType[*Error](err); ok {
+		return coded.Detail
+	}
+	return nil
+}
+
 // ReasonOf returns the reason with which the API reports an error.
 func ReasonOf(ctx context.Context, err error) argonv1.ErrorReason {
 	if known, ok := errors.AsType[*Error](err); ok {

@@ -48,7 +48,7 @@ func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wa
 	return list, "", nil
 }
 
-// tokenPrefix tells a page token from other text that happens to be valid base64.
+// tokenPrefix distinguishes a page token from other text that happens to be valid base64.
 const tokenPrefix = "after "
 
 // PageToken returns the token for the page after a key.

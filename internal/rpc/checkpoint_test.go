@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -459,5 +460,18 @@ func TestResumeDropsUnreachableShare(t *testing.T) {
 	res, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
 	if got := res.GetMachine().GetSpec().GetShares(); err != nil || len(got) > 0 {
 		t.Errorf("got %v, %v; want no shares", got, err)
+	}
+}
+
+// The removal of a checkpoint would ignore the protection of its memory volume.
+func TestMemoryVolumeCannotBeProtected(t *testing.T) {
+	w := checkpointed(t)
+	c, err := w.store.Checkpoints.ByName(t.Context(), "then")
+	w.must(err)
+	v, err := w.store.Volumes.Get(t.Context(), c.GetMemoryVolumeId())
+	w.must(err)
+	protect := &client.Change{Name: v.GetMeta().GetName(), DeletionProtection: proto.Bool(true)}
+	if _, err := client.Set[*argonv1.Volume](t.Context(), w.client, protect); reasonOf(err) != resource.ReasonInUse {
+		t.Errorf("error = %v, want a refusal", err)
 	}
 }

@@ -48,8 +48,8 @@ func (l *lifecycleFlags) add(sess *session.Session, cmd *cobra.Command) {
 		"time between health probes during the start period (default: the image's, or 200ms growing to 5s)")
 	f.BoolVar(&l.restart, "health-restart", true, "restart an instance that turns from healthy to unhealthy")
 	f.StringVar(&l.updateOrder, "update-order", "",
-		"`ORDER` of a rolling update: start-first, stop-first or auto (default: "+
-			"auto, which starts first if the app is stateless and there is capacity)")
+		"`ORDER` of a rolling update: start-first, stop-first or auto "+
+			"(default: auto, which starts first if the app is stateless and there is capacity)")
 	f.StringArrayVar(&l.dependsOn, "depends-on", nil,
 		"delay the start until another app is ready, as `APP[:CONDITION][,optional]`; "+
 			"CONDITION is started (the default), healthy or completed (repeatable)")

@@ -243,15 +243,15 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	f.StringVar(&p.priority, "priority", workload.DefaultPriority,
 		"scheduling priority when capacity is short: low, ordinary, high or highest")
 	f.StringVar(&p.onFailure, "on-failure", "",
-		"failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto (default: "+
-			"auto, which stays with a local volume and otherwise restarts)")
+		"failover `POLICY` when an instance's server is lost: restart, stay on that server, or auto "+
+			"(default: auto, which stays with a local volume and otherwise restarts)")
 	completion.Words(cmd, "on-failure", "auto", "restart", "stay")
 	p.lifecycle.add(sess, cmd)
 	f.DurationVar(&p.stopTimeout, "stop-timeout", 0, "time for an instance to exit before it is killed (default 10s)")
 	f.DurationVar(&p.updateDeadline, "update-deadline", 0, "time for each new instance to become healthy during an update (default 2m)")
 	f.StringVar(&p.onUpdateFailure, "on-update-failure", "",
-		"`ACTION` after a failed update: rollback, pause or auto (default: "+
-			"auto, which pauses if the app has volumes and otherwise rolls back)")
+		"`ACTION` after a failed update: rollback, pause or auto "+
+			"(default: auto, which pauses if the app has volumes and otherwise rolls back)")
 	completion.Words(cmd, "on-update-failure", "auto", "rollback", "pause")
 	f.BoolVar(&p.job, "job", false, "run the app as a batch job, whose tasks exit when they are done")
 	f.Uint32Var(&p.tasks.Tasks, "tasks", 1, "number of tasks in a job; each task gets its number in ARGON_INSTANCE")

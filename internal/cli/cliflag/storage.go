@@ -29,8 +29,8 @@ func CheckReplicas(cmd *cobra.Command, n uint32) error {
 // AddStorage adds the flags that place a new volume: --store and those of AddConstraints.
 func AddStorage(cmd *cobra.Command, to **argonv1.Storage) {
 	AddConstraints(cmd, to)
-	cmd.Flags().Func("store", "keep the data in this `STORE`: mirror, local or the name of a Ceph store (default: "+
-		"the cluster's default store)",
+	cmd.Flags().Func("store", "keep the data in this `STORE`: mirror, local or the name of a Ceph store "+
+		"(default: the cluster's default store)",
 		func(name string) error {
 			if name == "" {
 				return errors.New("want mirror, local or the name of a store")

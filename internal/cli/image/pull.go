@@ -18,8 +18,8 @@ import (
 
 // AddPullFlag adds the --pull flag to a command that resolves container images.
 func AddPullFlag(cmd *cobra.Command, to *argonv1.PullPolicy) {
-	const help = "`WHEN` to pull a tag from its registry: always, missing or never (default: " +
-		"if the tag has changed and the registry is reachable)"
+	const help = "`WHEN` to pull a tag from its registry: always, missing or never " +
+		"(default: if the tag has changed and the registry is reachable)"
 	cmd.Flags().Func("pull", help, func(word string) (err error) {
 		*to, err = cliflag.ParseEnum[argonv1.PullPolicy](word, "always, missing or never")
 		return err

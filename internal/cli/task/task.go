@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/cli/watch"
 )
 
 // NewCommand returns the "task" command.
@@ -161,26 +160,24 @@ func progress(t *argonv1.Task) string {
 	return strings.TrimSpace(p.GetPhase() + " " + amount)
 }
 
-const pollInterval = 500 * time.Millisecond
-
 // Await shows the progress of a task until it ends. It returns an error unless the task succeeds.
 func Await(ctx context.Context, sess *session.Session, c *client.Client, name string) error {
 	line := sess.StartProgress("task " + name)
 	defer line.Stop()
-	for {
+	var t *argonv1.Task
+	err := watch.Poll(ctx, func() (bool, error) {
 		res, err := c.Tasks.GetTask(ctx, &argonv1.GetTaskRequest{Name: name})
-		switch t := res.GetTask(); {
-		case err != nil:
-			return fmt.Errorf("wait for task %s: %w", name, err)
-		case t.GetState() == argonv1.TaskState_TASK_STATE_SUCCEEDED:
-			return nil
-		case t.GetState() != argonv1.TaskState_TASK_STATE_RUNNING:
-			return fmt.Errorf("task %s (%s) %s: %s", name, t.GetDescription(), state(t).Text, t.GetResult())
-		default:
-			line.Set(t.GetDescription() + ": " + progress(t))
+		if t = res.GetTask(); t.GetState() != argonv1.TaskState_TASK_STATE_RUNNING {
+			return true, err
 		}
-		if err := backoff.Sleep(ctx, pollInterval); err != nil {
-			return fmt.Errorf("wait for task %s: %w", name, err)
-		}
+		line.Set(t.GetDescription() + ": " + progress(t))
+		return false, nil
+	})
+	switch {
+	case err != nil:
+		return fmt.Errorf("wait for task %s: %w", name, err)
+	case t.GetState() != argonv1.TaskState_TASK_STATE_SUCCEEDED:
+		return fmt.Errorf("task %s (%s) %s: %s", name, t.GetDescription(), state(t).Text, t.GetResult())
 	}
+	return nil
 }

@@ -24,7 +24,7 @@ func FloatingIPRelease(ctx context.Context, sess *session.Session, c *client.Cli
 	p := sess.StartProgress("floating IP " + name)
 	defer p.Stop()
 	deadline := time.Now().Add(releaseTimeout)
-	err = poll(ctx, func() (bool, error) {
+	err = Poll(ctx, func() (bool, error) {
 		if v, err = client.Get[*argonv1.FloatingIP](ctx, c, name); err != nil {
 			return IsNotFound(err)
 		}

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // PollInterval is how often a waiting command checks its condition.
@@ -31,20 +32,17 @@ func Volume(
 	return v, err
 }
 
-// poll calls the given function repeatedly until it returns true or an error.
-func poll(ctx context.Context, done func() (bool, error)) error {
-	tick := time.NewTicker(PollInterval)
-	defer tick.Stop()
-	for {
-		if ok, err := done(); ok || err != nil {
-			return err
+// Poll calls done until it returns true or an error. Like Until, it outlasts a short outage of the server.
+func Poll(ctx context.Context, done func() (bool, error)) error {
+	return reconnecting(ctx, watchOutage, func() (connected bool, err error) {
+		for ; err == nil; err = backoff.Sleep(ctx, PollInterval) {
+			if ok, err := done(); ok || err != nil {
+				return connected, err
+			}
+			connected = true
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
-	}
+		return connected, err
+	})
 }
 
 // RemoveBase removes an image or a snapshot from which volumes may have been cloned. It waits until
@@ -76,7 +74,7 @@ func pollGone(
 ) error {
 	p := sess.StartProgress(what)
 	defer p.Stop()
-	return poll(ctx, func() (bool, error) {
+	return Poll(ctx, func() (bool, error) {
 		if ok, err := gone(); ok || err != nil {
 			return ok, err
 		}

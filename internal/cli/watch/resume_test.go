@@ -20,3 +20,14 @@ func TestReconnectingGivesUp(t *testing.T) {
 		}
 	}
 }
+
+func TestPollOutlastsAnOutage(t *testing.T) {
+	replies := []error{nil, connect.NewError(connect.CodeUnavailable, nil), nil}
+	err := Poll(t.Context(), func() (done bool, err error) {
+		err, replies = replies[0], replies[1:]
+		return len(replies) == 0, err
+	})
+	if err != nil || len(replies) > 0 {
+		t.Errorf("Poll = %v, with %d replies left", err, len(replies))
+	}
+}

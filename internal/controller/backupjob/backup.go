@@ -49,7 +49,7 @@ func (j *job) backUp(ctx context.Context) (result string, err error) {
 func (j *job) retryBackup(ctx context.Context, backUp func(context.Context) error) error {
 	for try := uint32(1); ; try++ {
 		err := j.retryWhile(ctx, isOutage, backUp)
-		ofTarget := detailOf(err).GetKind() == catalog.KindBackupTarget
+		ofTarget := resource.DetailOf(err).GetKind() == catalog.KindBackupTarget
 		if !ofTarget && j.spec.GetAttempt() < j.tries(err) {
 			return fmt.Errorf("%w: %w", errPostponed, err)
 		}

@@ -174,15 +174,7 @@ func (j *job) pause(ctx context.Context, d time.Duration, cause error) error {
 	return backoff.Sleep(ctx, d)
 }
 
-// detailOf returns nil if err has no details.
-func detailOf(err error) *argonv1.ErrorDetail {
-	if coded, ok := errors.AsType[*resource.Error](err); ok {
-		return coded.Detail
-	}
-	return nil
-}
-
-func reasonOf(err error) argonv1.ErrorReason { return detailOf(err).GetReason() }
+func reasonOf(err error) argonv1.ErrorReason { return resource.DetailOf(err).GetReason() }
 
 func isTransient(err error) bool { return isOutage(err) || reasonOf(err) == resource.ReasonBusy }
 

@@ -48,3 +48,16 @@ func TestMachineViewProblems(t *testing.T) {
 		t.Errorf("stopped machine has changes pending a restart: %q", next)
 	}
 }
+
+func TestOwnDiskIgnoresOrder(t *testing.T) {
+	st := resourcetest.NewState("a")
+	for _, name := range []string{"web", "web-1"} {
+		st.Volumes.Put(name, &catalogv1.Volume{Meta: &argonv1.Meta{Id: name, Name: name}, OwnerMachineId: "M"})
+	}
+	for _, disks := range [][]string{{"web", "web-1"}, {"web-1", "web"}} {
+		m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "web"}, Spec: &argonv1.MachineSpec{VolumeIds: disks}}
+		if got := OwnDisk(st, m).GetMeta().GetName(); got != "web" {
+			t.Errorf("own disk among %v = %q, want web", disks, got)
+		}
+	}
+}

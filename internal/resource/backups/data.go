@@ -2,7 +2,6 @@ package backups
 
 import (
 	"context"
-	"errors"
 	"io"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -160,7 +159,7 @@ func (s RestoreSource) call(
 			return remote(ctx, voter)
 		})
 	}
-	if coded, ok := errors.AsType[*resource.Error](err); ok && coded.Detail.GetReason() == resource.ReasonDamaged {
+	if resource.DetailOf(err).GetReason() == resource.ReasonDamaged {
 		return damageError{err}
 	}
 	return err

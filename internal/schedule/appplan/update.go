@@ -37,11 +37,11 @@ func RollsBack(current, previous *argonv1.AppSpec) bool {
 // dependencies, the backup hooks, the sizes and replica counts of volumes, and the list of apps
 // that may join the messaging group.
 func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
-	s := proto.CloneOf(previous)
-	s.Instances, s.Everywhere, s.Singleton = proto.CloneOf(current).Instances, current.GetEverywhere(), current.GetSingleton()
-	s.UpdateDeadline, s.OnUpdateFailure = proto.CloneOf(current.GetUpdateDeadline()), current.GetOnUpdateFailure()
-	s.UpdateOrder, s.DependsOn = current.GetUpdateOrder(), proto.CloneOf(current).GetDependsOn()
-	s.AllowMessaging, s.MinAvailable = slices.Clone(current.GetAllowMessaging()), current.GetMinAvailable()
+	s, current := proto.CloneOf(previous), proto.CloneOf(current)
+	s.Instances, s.Everywhere, s.Singleton = current.Instances, current.GetEverywhere(), current.GetSingleton()
+	s.UpdateDeadline, s.OnUpdateFailure = current.GetUpdateDeadline(), current.GetOnUpdateFailure()
+	s.UpdateOrder, s.DependsOn = current.GetUpdateOrder(), current.GetDependsOn()
+	s.AllowMessaging, s.MinAvailable = current.GetAllowMessaging(), current.GetMinAvailable()
 	for _, v := range s.GetVolumes() {
 		if i := IndexOfVolume(current.GetVolumes(), v); i >= 0 {
 			v.SizeBytes, v.Replicas = current.GetVolumes()[i].GetSizeBytes(), current.GetVolumes()[i].GetReplicas()
@@ -49,7 +49,7 @@ func RolledBack(current, previous *argonv1.AppSpec) *argonv1.AppSpec {
 	}
 	// Without host devices, an editor may have set the hooks, so they must not gain access to devices.
 	if len(current.GetTemplate().GetContainer().GetDevices()) > 0 || len(s.GetTemplate().GetContainer().GetDevices()) == 0 {
-		s.BackupHooks = proto.CloneOf(current.GetBackupHooks())
+		s.BackupHooks = current.GetBackupHooks()
 	}
 	return s
 }
