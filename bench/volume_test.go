@@ -54,12 +54,16 @@ var loads = []load{
 // BenchmarkVolume measures a two-replica volume that is accessed on its primary. It compares the
 // volume with a file on the same disk that is accessed with direct I/O. If Ceph is installed, it
 // also compares it with a two-replica RBD image. All targets are prefilled, and each round measures
-// them in turn.
+// them in turn. With -before, it compares only the two builds.
 func BenchmarkVolume(b *testing.B) {
 	needFio(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3})
-	targets := []target{volumeTarget(b, c, "bench"), fileTarget(b)}
-	targets = append(targets, earlierVolume(b, 3)...)
+	targets := append([]target{volumeTarget(b, c, "bench")}, earlierVolume(b, 3)...)
+	if len(targets) > 1 {
+		compare(b, loads, targets)
+		return
+	}
+	targets = append(targets, fileTarget(b))
 	if missing := missingPrograms("ceph-mon", "ceph-mgr", "ceph-osd", "ceph", "rbd"); len(missing) == 0 {
 		targets = append(targets, cephImage(b))
 	} else {

@@ -544,6 +544,10 @@ func (i *fakeImages) Has(_ context.Context, id string) (bool, error) {
 	return i.images[id], nil
 }
 
+func (*fakeImages) Suspect(string) bool { return false }
+
+func (*fakeImages) Repair(context.Context, *catalogv1.Image, []*argonv1.Server) error { return nil }
+
 func (*fakeImages) RemoveTree(context.Context, string) error { return nil }
 
 func (i *fakeImages) Fetch(_ context.Context, image *catalogv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {
@@ -882,3 +886,5 @@ func (w *testCluster) untilHosts(what string, ok func(*host) bool) {
 		}
 	}
 }
+
+func (*fakeReplicas) Recompute(string, uint32) (bool, error) { return false, nil }

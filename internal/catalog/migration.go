@@ -33,7 +33,11 @@ type migration struct {
 // migrations has one entry for each version after OldestSchema.
 var migrations = [...]migration{
 	{KindTask, useStandardMethods},
+	{}, // PatchedBackupsSchema converts nothing.
 }
+
+// PatchedBackupsSchema is the first version whose binaries all read backups with patches.
+const PatchedBackupsSchema = 5
 
 // useStandardMethods lets the leader follow the tasks that former RPCs have started.
 func useStandardMethods(r Record) {
@@ -96,7 +100,7 @@ func (s *Store) Migrate(ctx context.Context, st *State) error {
 	if from == 0 {
 		return nil
 	}
-	if next := int(from) - OldestSchema; next >= 0 && next < len(migrations) {
+	if next := int(from) - OldestSchema; next >= 0 && next < len(migrations) && migrations[next].convert != nil {
 		if err := s.convertAll(ctx, st, migrations[next]); err != nil {
 			return fmt.Errorf("migrate from schema version %d: %w", from, err)
 		}

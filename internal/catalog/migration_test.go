@@ -55,6 +55,8 @@ func TestMigration(t *testing.T) {
 		t.Errorf("a migration of a changed record returned %v", err)
 	}
 	expect(former, catalog.OldestSchema)
-	check(nil, s.Migrate(ctx, read()))
+	for range catalog.SchemaVersion - catalog.OldestSchema {
+		check(nil, s.Migrate(ctx, read()))
+	}
 	expect(current, 0)
 }

@@ -225,7 +225,7 @@ func TestRestoreWithStaleInSyncSet(t *testing.T) {
 		m.detach()
 		for id := range m.replicas {
 			got := make([]byte, len(written))
-			mustSucceed(t, m.session(id).ReadVerified(got, 0))
+			mustSucceed(t, m.session(id).ReadAt(got, 0))
 			if !bytes.Equal(got, tt.want) {
 				t.Errorf("%s: in-sync replica %d holds %d, want %d", m.id, id, got[0], tt.want[0])
 			}

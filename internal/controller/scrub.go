@@ -2,7 +2,6 @@ package controller
 
 import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -19,10 +18,7 @@ func (p *Planner) scrub(v *catalogv1.Volume) {
 		p.scrubQueue.Insert(v.GetMeta().GetId())
 		return
 	}
-	if v.Scrub == nil {
-		v.Scrub = &argonv1.Scrub{}
-	}
-	v.Scrub.Requested++
+	record.RequestScrub(v)
 	p.scrubbing = true
 }
 

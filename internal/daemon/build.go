@@ -165,7 +165,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		return nil, err
 	}
 	m.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
-		Host: s.disks, ClusterID: clusterID, Server: own, LocalDir: localDir, ImagePath: m.images.Path, Log: s.Log,
+		Host: s.disks, ClusterID: clusterID, Server: own, LocalDir: localDir, Images: m.images, Log: s.Log,
 		Promises: &replica.PromiseOptions{
 			FS: layer.OS{}, Dir: filepath.Dir(s.paths.nbd("x")), Now: boottime.Now,
 			// The view is loaded by the time a replica is sealed.
@@ -383,7 +383,7 @@ func (s *server) newRBD(m *components, barrier rbd.Barrier) *rbd.Store {
 	view := storage.View{View: m.view}
 	return &rbd.Store{
 		ServerID: m.serverID, Dir: s.paths.rbdSockets(), Catalog: storage.Records{Store: m.store}, View: view, Barrier: barrier,
-		Client: m.ceph.Client, Health: view.StoreStatus, ImagePath: m.images.Path, Log: s.Log,
+		Client: m.ceph.Client, Health: view.StoreStatus, ImagePath: m.images.VerifiedPath, Log: s.Log,
 	}
 }
 

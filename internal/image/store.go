@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/image/fetch"
+	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
 const (
@@ -64,6 +65,8 @@ type Store struct {
 	mu sync.Mutex
 	// staged holds the images that are stored but may not be in the catalog yet. See Staged.
 	staged map[string]bool
+	// suspect holds the IDs of the images that are damaged or have no checksums.
+	suspect sync.Map
 }
 
 // NewStore opens an image directory and deletes the temporary files of interrupted imports.
@@ -85,8 +88,16 @@ func NewStore(o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read image directory: %w", err)
 	}
+	names := map[string]bool{}
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), tempPrefix) {
+		names[e.Name()] = true
+	}
+	for _, e := range entries {
+		if id, ok := strings.CutSuffix(e.Name(), suffix); ok && !names[e.Name()+layer.ImageSumsSuffix] {
+			s.MarkSuspect(id)
+		}
+		image, isSums := strings.CutSuffix(e.Name(), layer.ImageSumsSuffix)
+		if strings.HasPrefix(e.Name(), tempPrefix) || isSums && !names[image] {
 			if err := os.Remove(filepath.Join(s.dir, e.Name())); err != nil {
 				return nil, fmt.Errorf("remove file of interrupted import: %w", err)
 			}
@@ -171,9 +182,12 @@ func (s *Store) Remove(id string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove image %s: %w", id, err)
+	for _, name := range []string{path, path + layer.ImageSumsSuffix} {
+		if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("remove image %s: %w", id, err)
+		}
 	}
+	s.suspect.Delete(id)
 	return nil
 }
 
@@ -225,7 +239,11 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 	if got != sum {
 		return fmt.Errorf("fetch image %s: %w: got %s, expected %s", id, ErrChecksum, got, sum)
 	}
-	return s.commit(f, path)
+	if err := s.commit(f, path); err != nil {
+		return err
+	}
+	s.suspect.Delete(id)
+	return nil
 }
 
 func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func() (Chunk, error), progress func(done int64)) error {
@@ -273,6 +291,9 @@ func discard(f *os.File) {
 func (s *Store) commit(f *os.File, path string) error {
 	if err := f.Sync(); err != nil {
 		return fmt.Errorf("sync image file: %w", s.wrapNoSpace(err))
+	}
+	if err := s.writeSums(f.Name(), path); err != nil {
+		return err
 	}
 	if err := os.Rename(f.Name(), path); err != nil {
 		return fmt.Errorf("rename image file: %w", err)

@@ -182,8 +182,7 @@ func countProject(res *argonv1.StatusResponse, st *catalog.State) {
 	for v := range st.Volumes.InProject() {
 		res.VolumesTotal++
 		health, _ := driver.For(v).Health(st, v)
-		if health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED ||
-			health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+		if driver.Impaired(health) {
 			res.VolumesDegraded++
 		}
 	}

@@ -47,10 +47,11 @@ type Layered interface {
 	// DeleteSnapshot deletes a snapshot, whose space Compact later reclaims. It is not an error if
 	// the snapshot does not exist.
 	DeleteSnapshot(volumeID string, replicaID, snapshotID uint32) error
-	// Compact and Flatten each do a bounded amount of work. The caller repeats the call for as long
+	// Compact, Flatten and Recompute each do a bounded amount of work. The caller repeats the call for as long
 	// as it returns more == true.
 	Compact(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
 	Flatten(ctx context.Context, volumeID string, replicaID uint32) (more bool, err error)
+	Recompute(volumeID string, replicaID uint32) (more bool, err error)
 }
 
 // ReplicaSpec describes a new replica.
@@ -86,6 +87,10 @@ type ReplicaInfo struct {
 	Snapshots []uint32
 	// Compactable is true if space from deleted snapshots can be reclaimed.
 	Compactable bool
+	// Unverified is true until Recompute has given all data its checksums.
+	Unverified bool
+	// NeedsScrub is true if a backup, a clone or a copy between layers has found damage.
+	NeedsScrub bool
 	// Pinned is true while an export or a backup reads one of the snapshots.
 	Pinned bool
 }

@@ -395,7 +395,6 @@ func TestDamagedLayer(t *testing.T) {
 			w.stop()
 			sum := sumOf(t, u.Client)
 			u.disconnect()
-			c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 
 			must(t, far.Kill(t.Context()))
 			corruptReplicaFile(t, far, tc.file, tc.off, tc.n)
@@ -428,7 +427,6 @@ func TestDamagedSnapshot(t *testing.T) {
 	want := sumOf(t, u.Client)
 	fillRandom(t, u.Client, 8<<20, 16<<20)
 	u.disconnect()
-	c.Argon(home, "volume", "scrub", "data", "--wait") // records the checksums
 	file := filepath.Join(t.TempDir(), "a.raw")
 	hasEvent := func(reason string) func() bool {
 		return func() bool { return strings.Contains(c.Argon(far, "events"), reason) }
@@ -438,11 +436,15 @@ func TestDamagedSnapshot(t *testing.T) {
 	corruptReplicaFile(t, far, "layer-00000000.data", 20<<20, 64<<10)
 	must(t, far.Start(t.Context()))
 	c.Healthy(far, "data")
+	must(t, home.Kill(t.Context()))
+	c.Eventually("the cluster has a quorum", func() bool {
+		_, err := c.Volume(far, "data")
+		return err == nil
+	})
 	if out := c.ArgonFails(far, "volume", "export", "data/a", file); !strings.Contains(out, "does not match its checksum") {
 		t.Errorf("export of a corrupt snapshot: %s", out)
 	}
-	must(t, home.Kill(t.Context()))
-	c.Eventually("an event reports that the source for the new replica is damaged", hasEvent("replica-damaged"))
+	c.Eventually("an event reports that the source for the new replica is damaged", hasEvent("an absent replica may be intact"))
 	if n := inSync(c, far, "data"); n != 1 {
 		t.Errorf("%d replicas are in sync, want 1", n)
 	}
@@ -469,7 +471,7 @@ func TestDamagedSnapshot(t *testing.T) {
 // the mismatch and leave both replicas unchanged.
 func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	s := c.S(1)
-	c.Argon(s, "volume", "create", "fresh", "--size", "8MiB")
+	c.Argon(s, "volume", "create", "fresh", "--size", "8MiB", "--replicas", "3") // No server could replace a replica.
 	c.Healthy(s, "fresh")
 	u := connectVolume(c, s, "fresh")
 	fillRandom(t, u.Client, 0, 8<<20)
@@ -480,7 +482,16 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	for _, r := range v.GetStatus().GetReplicas() {
 		files = append(files, filepath.Join(c.ByID(s, r.GetServerId()).Dir, "volumes", v.GetMeta().GetId(), fmt.Sprint(r.GetId()), "layer-00000000.data"))
 	}
+	holder := c.ByID(s, v.GetStatus().GetReplicas()[1].GetServerId())
+	c.Eventually("the volume is detached", func() bool {
+		v, err := c.Volume(s, "fresh")
+		return err == nil && v.GetStatus().GetClean()
+	})
+	must(t, holder.Kill(t.Context()))
 	corruptFile(t, files[1], 3<<20, 4096)
+	must(t, os.Remove(strings.TrimSuffix(files[1], "data")+"sums"))
+	must(t, holder.Start(t.Context()))
+	c.Healthy(s, "fresh")
 	sums := func() (list [2][sha256.Size]byte) {
 		for i, name := range files[:2] {
 			b, err := os.ReadFile(name)

@@ -36,6 +36,8 @@ func suite() ([]test, error) {
 	tests = append(tests,
 		goTest("sim/replication", "internal/volume/mirror/sim", "-run TestSeeds -seeds 2000"),
 		goTest("soak/volumes", "test/soak", "-race -run '^TestSoak$'"),
+		goTest("sim/corruption", "internal/volume/mirror/sim", "-run TestCorruptionSeeds -seeds 20000"),
+		goTest("soak/corruption", "test/soak", "-run '^TestSoakCorruption$'"),
 		goTest("random/fast", "test/random", "-run '^TestRandom$' -ops 100000 -seed 0"),
 		goTest("random/real", "test/soak", "-run '^TestSoakRandom$' -minutes 60"),
 		goTest("install/guide", "test/install", ""),

@@ -55,6 +55,7 @@ func (*replicas) Inspect(string, uint32) (volume.ReplicaInfo, error) {
 	return volume.ReplicaInfo{}, nil
 }
 func (*replicas) DeleteSnapshot(string, uint32, uint32) error           { return nil }
+func (*replicas) Recompute(string, uint32) (bool, error)                { return false, nil }
 func (*replicas) Compact(context.Context, string, uint32) (bool, error) { return false, nil }
 func (*replicas) Flatten(context.Context, string, uint32) (bool, error) { return false, nil }
 
@@ -90,6 +91,10 @@ type noImages struct{}
 func (noImages) List(context.Context) ([]string, error)    { return nil, nil }
 func (noImages) Has(context.Context, string) (bool, error) { return false, nil }
 func (noImages) Remove(context.Context, string) error      { return nil }
+
+func (noImages) Suspect(string) bool { return false }
+
+func (noImages) Repair(context.Context, *catalogv1.Image, []*argonv1.Server) error { return nil }
 
 func (noImages) RemoveTree(context.Context, string) error { return nil }
 

@@ -138,6 +138,9 @@ func TestSoak(t *testing.T) {
 		w.checkScrub(j)
 		w.checkUsage(j)
 	}
+	if n := checksumErrors(w.Cluster); n > 0 {
+		t.Errorf("%d checksum errors on healthy disks", n)
+	}
 	w.logf("operator: %v", o.done)
 }
 

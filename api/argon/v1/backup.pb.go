@@ -361,7 +361,7 @@ type BackupTargetSpec struct {
 	BytesPerSecond uint64 `protobuf:"varint,10,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
 	// The number of backup jobs that may run at once. The default is 4.
 	MaxJobs uint32 `protobuf:"varint,11,opt,name=max_jobs,json=maxJobs,proto3" json:"max_jobs,omitempty"`
-	// Cron expressions in UTC, or "never". The defaults are weekly and daily.
+	// Cron expressions in UTC, or "never". The defaults are daily.
 	VerifySchedule string `protobuf:"bytes,12,opt,name=verify_schedule,json=verifySchedule,proto3" json:"verify_schedule,omitempty"`
 	PruneSchedule  string `protobuf:"bytes,13,opt,name=prune_schedule,json=pruneSchedule,proto3" json:"prune_schedule,omitempty"`
 	// For S3: ACCESS_KEY:SECRET_KEY, or lines that set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
@@ -1332,8 +1332,10 @@ type BackupJob struct {
 	// snapshots only if the definition is still the same.
 	DefinitionVersion string `protobuf:"bytes,31,opt,name=definition_version,json=definitionVersion,proto3" json:"definition_version,omitempty"`
 	// For a backup: the IDs of the subject and of the policy when the job was created.
-	SubjectId     string `protobuf:"bytes,32,opt,name=subject_id,json=subjectId,proto3" json:"subject_id,omitempty"`
-	PolicyId      string `protobuf:"bytes,33,opt,name=policy_id,json=policyId,proto3" json:"policy_id,omitempty"`
+	SubjectId string `protobuf:"bytes,32,opt,name=subject_id,json=subjectId,proto3" json:"subject_id,omitempty"`
+	PolicyId  string `protobuf:"bytes,33,opt,name=policy_id,json=policyId,proto3" json:"policy_id,omitempty"`
+	// See CreateBackupRequest and VerifyBackupsRequest.
+	Full          bool `protobuf:"varint,34,opt,name=full,proto3" json:"full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1599,6 +1601,13 @@ func (x *BackupJob) GetPolicyId() string {
 	return ""
 }
 
+func (x *BackupJob) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
+}
+
 // BackupJobEntry is one backup on which a job works.
 type BackupJobEntry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1841,7 +1850,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x10bytes_per_second\x18\n" +
 	" \x01(\x04R\x0ebytesPerSecond\x12+\n" +
 	"\bmax_jobs\x18\v \x01(\rB\x10\xbaH\x04*\x02\x18@\xa0\xb5\x18\x01ڵ\x18\x014R\amaxJobs\x12=\n" +
-	"\x0fverify_schedule\x18\f \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 12 * * 0'R\x0everifySchedule\x12;\n" +
+	"\x0fverify_schedule\x18\f \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 12 * * *'R\x0everifySchedule\x12;\n" +
 	"\x0eprune_schedule\x18\r \x01(\tB\x14\xa0\xb5\x18\x01ڵ\x18\f'0 10 * * *'R\rpruneSchedule\x12+\n" +
 	"\vcredentials\x18\x0e \x01(\tB\t\x8a\xb6\x18\x02 \x01\x80\x01\x01R\vcredentials\x12>\n" +
 	"\x12credentials_secret\x18\x0f \x01(\tB\x0f\xba\xb5\x18\vcredentialsR\x11credentialsSecret\x12.\n" +
@@ -1926,7 +1935,7 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tR\x06source\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x06 \x01(\x04R\n" +
-	"generation\"\x93\n" +
+	"generation\"\xa7\n" +
 	"\n" +
 	"\tBackupJob\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12+\n" +
@@ -1967,7 +1976,8 @@ const file_argon_v1_backup_proto_rawDesc = "" +
 	"\x12definition_version\x18\x1f \x01(\tR\x11definitionVersion\x12\x1d\n" +
 	"\n" +
 	"subject_id\x18  \x01(\tR\tsubjectId\x12\x1b\n" +
-	"\tpolicy_id\x18! \x01(\tR\bpolicyId\"\xe9\x01\n" +
+	"\tpolicy_id\x18! \x01(\tR\bpolicyId\x12\x12\n" +
+	"\x04full\x18\" \x01(\bR\x04full\"\xe9\x01\n" +
 	"\x0eBackupJobEntry\x12\x1b\n" +
 	"\tbackup_id\x18\x01 \x01(\tR\bbackupId\x121\n" +
 	"\asubject\x18\x02 \x01(\v2\x17.argon.v1.BackupSubjectR\asubject\x12.\n" +

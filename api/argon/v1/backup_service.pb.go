@@ -382,8 +382,10 @@ type CreateBackupRequest struct {
 	// Overrides the target's bandwidth limit. Only a cluster admin may set it.
 	BytesPerSecond uint64 `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
 	Comment        string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Read all data again, and download every stored chunk before reusing it.
+	Full          bool `protobuf:"varint,6,opt,name=full,proto3" json:"full,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateBackupRequest) Reset() {
@@ -449,6 +451,13 @@ func (x *CreateBackupRequest) GetComment() string {
 		return x.Comment
 	}
 	return ""
+}
+
+func (x *CreateBackupRequest) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
 }
 
 type CreateBackupResponse struct {
@@ -945,7 +954,9 @@ type VerifyBackupsRequest struct {
 	// See GetBackupRequest. If empty, all backups in the target are checked.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Optional if the caller may use only one target.
-	Target        string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// Download all chunks of a large target, instead of the next part of them.
+	Full          bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -992,6 +1003,13 @@ func (x *VerifyBackupsRequest) GetTarget() string {
 		return x.Target
 	}
 	return ""
+}
+
+func (x *VerifyBackupsRequest) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
 }
 
 type VerifyBackupsResponse struct {
@@ -2033,13 +2051,14 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\x06backup\x18\x01 \x01(\v2\x10.argon.v1.BackupR\x06backup\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\adamaged\x18\x03 \x01(\bR\adamaged\x12\x18\n" +
-	"\aforeign\x18\x04 \x01(\bR\aforeign\"\x9d\x01\n" +
+	"\aforeign\x18\x04 \x01(\bR\aforeign\"\xb1\x01\n" +
 	"\x13CreateBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x16\n" +
 	"\x06memory\x18\x03 \x01(\bR\x06memory\x12(\n" +
 	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\"=\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\x12\x12\n" +
+	"\x04full\x18\x06 \x01(\bR\x04full\"=\n" +
 	"\x14CreateBackupResponse\x12%\n" +
 	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job\"\x9a\x01\n" +
 	"\x12ListBackupsRequest\x12\x1b\n" +
@@ -2068,10 +2087,11 @@ const file_argon_v1_backup_service_proto_rawDesc = "" +
 	"\bnew_name\x18\x03 \x01(\tR\anewName\x122\n" +
 	"\aoptions\x18\x04 \x01(\v2\x18.argon.v1.RestoreOptionsR\aoptions\">\n" +
 	"\x15RestoreBackupResponse\x12%\n" +
-	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job\"B\n" +
+	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job\"V\n" +
 	"\x14VerifyBackupsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\tR\x06target\">\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x12\n" +
+	"\x04full\x18\x03 \x01(\bR\x04full\">\n" +
 	"\x15VerifyBackupsResponse\x12%\n" +
 	"\x03job\x18\x01 \x01(\v2\x13.argon.v1.BackupJobR\x03job\"F\n" +
 	"\x13PruneBackupsRequest\x12\x16\n" +

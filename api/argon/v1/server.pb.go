@@ -1482,9 +1482,11 @@ type Disk struct {
 	Hardware string `protobuf:"bytes,7,opt,name=hardware,proto3" json:"hardware,omitempty"`
 	// The UUID in the disk's on-disk label; for a device, also the UUID of its file system.
 	// Empty for the main disk.
-	Id            string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
+	// How often a page of 4 KiB on the disk did not match its checksum.
+	ChecksumErrors uint64 `protobuf:"varint,9,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Disk) Reset() {
@@ -1571,6 +1573,13 @@ func (x *Disk) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *Disk) GetChecksumErrors() uint64 {
+	if x != nil {
+		return x.ChecksumErrors
+	}
+	return 0
 }
 
 // DiskUsage is the measured usage of one disk.
@@ -2401,7 +2410,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"Encryption\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x01 \x01(\tR\tpublicKey\x12\x1b\n" +
-	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xd6\x01\n" +
+	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xff\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x120\n" +
@@ -2410,7 +2419,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x05class\x18\x05 \x01(\tR\x05class\x12\x18\n" +
 	"\aleaving\x18\x06 \x01(\bR\aleaving\x12\x1a\n" +
 	"\bhardware\x18\a \x01(\tR\bhardware\x12\x0e\n" +
-	"\x02id\x18\b \x01(\tR\x02id\"\xa3\x01\n" +
+	"\x02id\x18\b \x01(\tR\x02id\x12'\n" +
+	"\x0fchecksum_errors\x18\t \x01(\x04R\x0echecksumErrors\"\xa3\x01\n" +
 	"\tDiskUsage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +

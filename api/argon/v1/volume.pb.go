@@ -34,6 +34,8 @@ const (
 	VolumeHealth_VOLUME_HEALTH_UNAVAILABLE VolumeHealth = 3
 	VolumeHealth_VOLUME_HEALTH_CREATING    VolumeHealth = 4
 	VolumeHealth_VOLUME_HEALTH_REMOVING    VolumeHealth = 5
+	// The volume is available, but some of its data is unreadable or differs between replicas.
+	VolumeHealth_VOLUME_HEALTH_DAMAGED VolumeHealth = 6
 )
 
 // Enum value maps for VolumeHealth.
@@ -45,6 +47,7 @@ var (
 		3: "VOLUME_HEALTH_UNAVAILABLE",
 		4: "VOLUME_HEALTH_CREATING",
 		5: "VOLUME_HEALTH_REMOVING",
+		6: "VOLUME_HEALTH_DAMAGED",
 	}
 	VolumeHealth_value = map[string]int32{
 		"VOLUME_HEALTH_UNSPECIFIED": 0,
@@ -53,6 +56,7 @@ var (
 		"VOLUME_HEALTH_UNAVAILABLE": 3,
 		"VOLUME_HEALTH_CREATING":    4,
 		"VOLUME_HEALTH_REMOVING":    5,
+		"VOLUME_HEALTH_DAMAGED":     6,
 	}
 )
 
@@ -783,8 +787,10 @@ type VolumeStatus struct {
 	// The volume is copying the data that it still needs from its base.
 	Flattening bool `protobuf:"varint,29,opt,name=flattening,proto3" json:"flattening,omitempty"`
 	// The restore job that is filling the volume.
-	BackupJobId   string       `protobuf:"bytes,30,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
-	Conditions    []*Condition `protobuf:"bytes,31,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	BackupJobId string       `protobuf:"bytes,30,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
+	Conditions  []*Condition `protobuf:"bytes,31,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// The ranges that are known to be unreadable. At most 64 are listed.
+	DamagedRanges []*DamagedRange `protobuf:"bytes,32,rep,name=damaged_ranges,json=damagedRanges,proto3" json:"damaged_ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,6 +1042,13 @@ func (x *VolumeStatus) GetConditions() []*Condition {
 	return nil
 }
 
+func (x *VolumeStatus) GetDamagedRanges() []*DamagedRange {
+	if x != nil {
+		return x.DamagedRanges
+	}
+	return nil
+}
+
 // ByteRange is the half-open range [start, end).
 type ByteRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1098,7 +1111,9 @@ type BackupBlob struct {
 	// The ID of the chunk that holds the root of the index.
 	Root []byte `protobuf:"bytes,3,opt,name=root,proto3" json:"root,omitempty"`
 	// Selects the key of the chunk IDs. Chunks are deduplicated only within a scope.
-	Scope         string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	Scope string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The pages of the index also list patches and signatures.
+	Patched       bool `protobuf:"varint,5,opt,name=patched,proto3" json:"patched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1159,6 +1174,13 @@ func (x *BackupBlob) GetScope() string {
 		return x.Scope
 	}
 	return ""
+}
+
+func (x *BackupBlob) GetPatched() bool {
+	if x != nil {
+		return x.Patched
+	}
+	return false
 }
 
 // VolumeRestore asks a volume's primary to fill the volume from a backup. The volume can be used
@@ -1974,7 +1996,9 @@ type Scrub struct {
 	Regions    uint64                 `protobuf:"varint,4,opt,name=regions,proto3" json:"regions,omitempty"`
 	Repaired   uint64                 `protobuf:"varint,5,opt,name=repaired,proto3" json:"repaired,omitempty"`
 	// The number of regions that differ and for which no replica is known to be correct.
-	Unresolved    uint64 `protobuf:"varint,6,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
+	Unresolved uint64 `protobuf:"varint,6,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
+	// How many of the unresolved regions have data that is damaged on every replica.
+	Lost          uint64 `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2047,6 +2071,13 @@ func (x *Scrub) GetRepaired() uint64 {
 func (x *Scrub) GetUnresolved() uint64 {
 	if x != nil {
 		return x.Unresolved
+	}
+	return 0
+}
+
+func (x *Scrub) GetLost() uint64 {
+	if x != nil {
+		return x.Lost
 	}
 	return 0
 }
@@ -2413,6 +2444,70 @@ func (x *ReplicaUsage) GetFlattenedBytes() uint64 {
 	return 0
 }
 
+// DamagedRange is a range of bytes that fails its checksums on every in-sync replica. Reading it fails until it is
+// overwritten.
+type DamagedRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0 for the volume's current content.
+	SnapshotId uint32 `protobuf:"varint,1,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
+	Start      uint64 `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
+	// The first byte after the range.
+	End           uint64 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DamagedRange) Reset() {
+	*x = DamagedRange{}
+	mi := &file_argon_v1_volume_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DamagedRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DamagedRange) ProtoMessage() {}
+
+func (x *DamagedRange) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DamagedRange.ProtoReflect.Descriptor instead.
+func (*DamagedRange) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DamagedRange) GetSnapshotId() uint32 {
+	if x != nil {
+		return x.SnapshotId
+	}
+	return 0
+}
+
+func (x *DamagedRange) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *DamagedRange) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
 var File_argon_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_proto_rawDesc = "" +
@@ -2441,7 +2536,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\bsnapshot\x18\b \x01(\tB\x04\xb0\xb5\x18\x01R\bsnapshot\x12\x1a\n" +
 	"\x05trust\x18\t \x01(\bB\x04\xb0\xb5\x18\x01R\x05trust\x12'\n" +
 	"\fallow_damage\x18\n" +
-	" \x01(\bB\x04е\x18\x01R\vallowDamage\"\xb7\t\n" +
+	" \x01(\bB\x04е\x18\x01R\vallowDamage\"\xf6\t\n" +
 	"\fVolumeStatus\x12.\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x16.argon.v1.VolumeHealthR\x06health\x12\x16\n" +
 	"\x06advice\x18\x02 \x01(\tR\x06advice\x12$\n" +
@@ -2486,10 +2581,11 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\rbackup_job_id\x18\x1e \x01(\tR\vbackupJobId\x123\n" +
 	"\n" +
 	"conditions\x18\x1f \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditions\"3\n" +
+	"conditions\x12=\n" +
+	"\x0edamaged_ranges\x18  \x03(\v2\x16.argon.v1.DamagedRangeR\rdamagedRanges\"3\n" +
 	"\tByteRange\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\x04R\x03end\"t\n" +
+	"\x03end\x18\x02 \x01(\x04R\x03end\"\x8e\x01\n" +
 	"\n" +
 	"BackupBlob\x12\x1d\n" +
 	"\n" +
@@ -2497,7 +2593,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"data_bytes\x18\x02 \x01(\x04R\tdataBytes\x12\x12\n" +
 	"\x04root\x18\x03 \x01(\fR\x04root\x12\x14\n" +
-	"\x05scope\x18\x04 \x01(\tR\x05scope\"\xfc\x01\n" +
+	"\x05scope\x18\x04 \x01(\tR\x05scope\x12\x18\n" +
+	"\apatched\x18\x05 \x01(\bR\apatched\"\xfc\x01\n" +
 	"\rVolumeRestore\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1b\n" +
 	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12(\n" +
@@ -2579,7 +2676,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"snapshotId\x12\x1e\n" +
 	"\n" +
 	"flattening\x18\x04 \x01(\bR\n" +
-	"flattening\"\xd4\x01\n" +
+	"flattening\"\xe8\x01\n" +
 	"\x05Scrub\x12\x1c\n" +
 	"\trequested\x18\x01 \x01(\x04R\trequested\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\x04R\bfinished\x12;\n" +
@@ -2589,7 +2686,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\brepaired\x18\x05 \x01(\x04R\brepaired\x12\x1e\n" +
 	"\n" +
 	"unresolved\x18\x06 \x01(\x04R\n" +
-	"unresolved\"\xbb\x01\n" +
+	"unresolved\x12\x12\n" +
+	"\x04lost\x18\a \x01(\x04R\x04lost\"\xbb\x01\n" +
 	"\n" +
 	"Attachment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1d\n" +
@@ -2627,14 +2725,20 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
-	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes*\xbb\x01\n" +
+	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes\"W\n" +
+	"\fDamagedRange\x12\x1f\n" +
+	"\vsnapshot_id\x18\x01 \x01(\rR\n" +
+	"snapshotId\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x04R\x03end*\xd6\x01\n" +
 	"\fVolumeHealth\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15VOLUME_HEALTH_HEALTHY\x10\x01\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_DEGRADED\x10\x02\x12\x1d\n" +
 	"\x19VOLUME_HEALTH_UNAVAILABLE\x10\x03\x12\x1a\n" +
 	"\x16VOLUME_HEALTH_CREATING\x10\x04\x12\x1a\n" +
-	"\x16VOLUME_HEALTH_REMOVING\x10\x05*\x87\x01\n" +
+	"\x16VOLUME_HEALTH_REMOVING\x10\x05\x12\x19\n" +
+	"\x15VOLUME_HEALTH_DAMAGED\x10\x06*\x87\x01\n" +
 	"\rRbdImageState\x12\x1f\n" +
 	"\x1bRBD_IMAGE_STATE_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18RBD_IMAGE_STATE_CREATING\x10\x01\x12\x19\n" +
@@ -2691,7 +2795,7 @@ func file_argon_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_argon_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_argon_v1_volume_proto_goTypes = []any{
 	(VolumeHealth)(0),             // 0: argon.v1.VolumeHealth
 	(RbdImageState)(0),            // 1: argon.v1.RbdImageState
@@ -2720,21 +2824,22 @@ var file_argon_v1_volume_proto_goTypes = []any{
 	(*PrimaryStatus)(nil),         // 24: argon.v1.PrimaryStatus
 	(*ResyncProgress)(nil),        // 25: argon.v1.ResyncProgress
 	(*ReplicaUsage)(nil),          // 26: argon.v1.ReplicaUsage
-	nil,                           // 27: argon.v1.Storage.ServerLabelsEntry
-	nil,                           // 28: argon.v1.Snapshot.LabelsEntry
-	(*Meta)(nil),                  // 29: argon.v1.Meta
-	(*Hint)(nil),                  // 30: argon.v1.Hint
-	(*Condition)(nil),             // 31: argon.v1.Condition
-	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
+	(*DamagedRange)(nil),          // 27: argon.v1.DamagedRange
+	nil,                           // 28: argon.v1.Storage.ServerLabelsEntry
+	nil,                           // 29: argon.v1.Snapshot.LabelsEntry
+	(*Meta)(nil),                  // 30: argon.v1.Meta
+	(*Hint)(nil),                  // 31: argon.v1.Hint
+	(*Condition)(nil),             // 32: argon.v1.Condition
+	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
 }
 var file_argon_v1_volume_proto_depIdxs = []int32{
-	29, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
+	30, // 0: argon.v1.Volume.meta:type_name -> argon.v1.Meta
 	10, // 1: argon.v1.Volume.spec:type_name -> argon.v1.VolumeSpec
 	11, // 2: argon.v1.Volume.status:type_name -> argon.v1.VolumeStatus
 	17, // 3: argon.v1.VolumeSpec.storage:type_name -> argon.v1.Storage
 	4,  // 4: argon.v1.VolumeSpec.store:type_name -> argon.v1.VolumeStore
 	0,  // 5: argon.v1.VolumeStatus.health:type_name -> argon.v1.VolumeHealth
-	30, // 6: argon.v1.VolumeStatus.hints:type_name -> argon.v1.Hint
+	31, // 6: argon.v1.VolumeStatus.hints:type_name -> argon.v1.Hint
 	18, // 7: argon.v1.VolumeStatus.replicas:type_name -> argon.v1.Replica
 	26, // 8: argon.v1.VolumeStatus.usage:type_name -> argon.v1.ReplicaUsage
 	23, // 9: argon.v1.VolumeStatus.attachment:type_name -> argon.v1.Attachment
@@ -2747,28 +2852,29 @@ var file_argon_v1_volume_proto_depIdxs = []int32{
 	14, // 16: argon.v1.VolumeStatus.restore:type_name -> argon.v1.VolumeRestore
 	12, // 17: argon.v1.VolumeStatus.lost_ranges:type_name -> argon.v1.ByteRange
 	4,  // 18: argon.v1.VolumeStatus.engine:type_name -> argon.v1.VolumeStore
-	31, // 19: argon.v1.VolumeStatus.conditions:type_name -> argon.v1.Condition
-	13, // 20: argon.v1.VolumeRestore.blob:type_name -> argon.v1.BackupBlob
-	1,  // 21: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
-	27, // 22: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
-	5,  // 23: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
-	32, // 24: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
-	7,  // 25: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
-	32, // 26: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
-	28, // 27: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
-	6,  // 28: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
-	20, // 29: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
-	32, // 30: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
-	32, // 31: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
-	8,  // 32: argon.v1.PrimaryStatus.condition:type_name -> argon.v1.VolumeCondition
-	25, // 33: argon.v1.PrimaryStatus.resyncs:type_name -> argon.v1.ResyncProgress
-	32, // 34: argon.v1.PrimaryStatus.updated:type_name -> google.protobuf.Timestamp
-	32, // 35: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	32, // 19: argon.v1.VolumeStatus.conditions:type_name -> argon.v1.Condition
+	27, // 20: argon.v1.VolumeStatus.damaged_ranges:type_name -> argon.v1.DamagedRange
+	13, // 21: argon.v1.VolumeRestore.blob:type_name -> argon.v1.BackupBlob
+	1,  // 22: argon.v1.RbdImage.state:type_name -> argon.v1.RbdImageState
+	28, // 23: argon.v1.Storage.server_labels:type_name -> argon.v1.Storage.ServerLabelsEntry
+	5,  // 24: argon.v1.Replica.state:type_name -> argon.v1.ReplicaState
+	33, // 25: argon.v1.Replica.since:type_name -> google.protobuf.Timestamp
+	7,  // 26: argon.v1.Snapshot.state:type_name -> argon.v1.SnapshotState
+	33, // 27: argon.v1.Snapshot.created:type_name -> google.protobuf.Timestamp
+	29, // 28: argon.v1.Snapshot.labels:type_name -> argon.v1.Snapshot.LabelsEntry
+	6,  // 29: argon.v1.Snapshot.consistency:type_name -> argon.v1.SnapshotConsistency
+	20, // 30: argon.v1.Snapshot.temporary_for:type_name -> argon.v1.DaemonRun
+	33, // 31: argon.v1.Scrub.finished_at:type_name -> google.protobuf.Timestamp
+	33, // 32: argon.v1.Attachment.since:type_name -> google.protobuf.Timestamp
+	8,  // 33: argon.v1.PrimaryStatus.condition:type_name -> argon.v1.VolumeCondition
+	25, // 34: argon.v1.PrimaryStatus.resyncs:type_name -> argon.v1.ResyncProgress
+	33, // 35: argon.v1.PrimaryStatus.updated:type_name -> google.protobuf.Timestamp
+	33, // 36: argon.v1.ResyncProgress.started:type_name -> google.protobuf.Timestamp
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_proto_init() }
@@ -2785,7 +2891,7 @@ func file_argon_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_proto_rawDesc), len(file_argon_v1_volume_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

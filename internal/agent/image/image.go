@@ -37,10 +37,11 @@ const (
 	deleteImage
 	// removeTree deletes the unpacked files of an image that this server only stores.
 	removeTree
+	repair
 )
 
 func (s imageStep) String() string {
-	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete", "remove tree"}[s]
+	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete", "remove tree", "repair"}[s]
 }
 
 // imageUse describes why this server needs an image.
@@ -138,6 +139,9 @@ func (p *Pass) planImage(id string, toRun bool) {
 	if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
 		step = removeTree
 	}
+	if step == noImageStep && image != nil && rc.images[id] && rc.storage.Suspect(id) {
+		step = repair
+	}
 	j := reconcile.Job{Step: step.String()}
 	switch step {
 	case noImageStep:
@@ -154,6 +158,8 @@ func (p *Pass) planImage(id string, toRun bool) {
 		j.Run = func(ctx context.Context) error { return rc.Request(ctx, id) }
 	case removeTree:
 		j.Run = func(ctx context.Context) error { return rc.removeTree(ctx, id) }
+	case repair:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.storage.Repair(ctx, image, from) }
 	case deleteImage:
 		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 	}

@@ -22,6 +22,10 @@ type Storage interface {
 	// the correct checksum or nothing. It calls progress frequently, first with the bytes copied
 	// and then with the bytes verified.
 	Fetch(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server, progress func(copied, checked int64)) error
+	// Suspect reports whether the local copy of an image may be damaged. It does not block.
+	Suspect(imageID string) bool
+	// Repair verifies the local copy of an image. If it is damaged, Repair replaces it with that of another server.
+	Repair(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error
 	// Remove deletes an image. It returns nil if the image does not exist.
 	Remove(ctx context.Context, imageID string) error
 	// RemoveTree deletes the unpacked files of a container image, if there are any.

@@ -103,7 +103,11 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (roo
 		root := p.path("empty")
 		return rootfs.Tree{Root: root}, os.MkdirAll(root, 0o755)
 	}
-	return unpackImage(ctx, images.Path(id), dir, p.spool, p.settings())
+	archive, err := images.VerifiedPath(ctx, id)
+	if err != nil {
+		return rootfs.Tree{}, err
+	}
+	return unpackImage(ctx, archive, dir, p.spool, p.settings())
 }
 
 // Pack implements image.Apps.

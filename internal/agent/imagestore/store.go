@@ -40,6 +40,21 @@ func (c Store) Remove(_ context.Context, imageID string) error {
 	})
 }
 
+// Suspect implements agent/image.Storage.
+func (c Store) Suspect(imageID string) bool { return c.Images.Suspect(imageID) }
+
+// Repair implements agent/image.Storage.
+func (c Store) Repair(ctx context.Context, i *catalogv1.Image, from []*argonv1.Server) error {
+	if damage := c.Images.Verify(ctx, i.GetMeta().GetId(), i.GetSha256()); damage != nil {
+		if err := c.Fetch(ctx, i, from, func(int64, int64) {}); err != nil {
+			return errors.Join(damage, err)
+		}
+		c.Log.Warn("replaced a damaged copy of an image", "image", i.GetMeta().GetName(), "err", damage)
+	}
+	c.Replicas.ReopenImage(i.GetMeta().GetId())
+	return nil
+}
+
 // RemoveTree implements agent/image.Storage.
 func (c Store) RemoveTree(_ context.Context, imageID string) error {
 	return rootfs.Remove(c.Apps.path(imageID))

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"math/bits"
 	"slices"
 	"time"
 
@@ -111,6 +112,7 @@ func withObserved(st *catalog.State, s *argonv1.Server, observed []*argonv1.Disk
 		was := record.Disk(s, record.DiskName(d))
 		if was != nil {
 			d.Class, d.Leaving, d.Since = was.GetClass(), was.GetLeaving(), was.GetSince()
+			d.ChecksumErrors = max(d.GetChecksumErrors(), was.GetChecksumErrors())
 		}
 		if was == nil || was.GetProblem() != d.GetProblem() {
 			d.Since = timestamppb.New(now)
@@ -160,6 +162,9 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-repaired", "has recovered")
 		case before == nil && d.GetName() != "":
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "was added")
+		case bits.Len64(d.GetChecksumErrors()) > bits.Len64(before.GetChecksumErrors()): // one event per doubling
+			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-checksum-errors",
+				fmt.Sprintf("has returned wrong data (checksum errors: %d): replace it if the number keeps rising", d.GetChecksumErrors()))
 		}
 	}
 	for _, d := range was.GetDisks() {

@@ -17,7 +17,7 @@ import (
 )
 
 // This file maintains the contents of local replicas. It deletes snapshots that are no longer
-// recorded, reclaims their space, and flattens replicas.
+// recorded, reclaims their space, flattens replicas, and computes missing checksums.
 
 // maintenanceStep is the next maintenance action for a replica.
 type maintenanceStep uint8
@@ -32,10 +32,14 @@ const (
 	copyBase
 	// compact reclaims the space of deleted snapshots.
 	compact
+	// recompute computes the checksums that are missing after an upgrade or a power failure.
+	recompute
+	// requestScrub has the primary repair damage that the replica has found on its own.
+	requestScrub
 )
 
 func (s maintenanceStep) String() string {
-	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all"}[s]
+	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all", "compute checksums", "request scrub"}[s]
 }
 
 // nextMaintenance returns a replica's next maintenance step and the snapshots to delete. Those
@@ -53,16 +57,30 @@ func nextMaintenance(v *catalogv1.Volume, r *argonv1.Replica, seen device.Replic
 	switch {
 	case v.GetRemoving() || record.BeingRemoved(r) || r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING:
 		return settled, nil
+	case seen.NeedsScrub && record.InSync(r) && !record.ScrubPending(v):
+		return requestScrub, nil
 	case len(forget) > 0:
 		return forgetSnapshots, forget
 	case r.GetBased() && !seen.Based:
 		return recordFlattened, nil
+	case seen.Unverified && seen.Compactable: // On a full disk, only compaction can make progress.
+		return compact, nil
+	case seen.Unverified:
+		return recompute, nil
 	case v.GetBase().GetFlattening() && seen.Based:
 		return copyBase, nil
 	case seen.Compactable:
 		return compact, nil
 	}
 	return settled, nil
+}
+
+// scrubPause returns the minimum time before a replica requests another scrub. Lost data is found again and again.
+func scrubPause(v *catalogv1.Volume) time.Duration {
+	if len(record.DamagedRanges(v)) > 0 {
+		return 24 * time.Hour
+	}
+	return time.Minute
 }
 
 func (p *Pass) planMaintenance() {
@@ -81,6 +99,7 @@ func (p *Pass) planReplicaMaintenance(v *catalogv1.Volume, r *argonv1.Replica) {
 	if err != nil {
 		return // the replica was just removed
 	}
+	seen.NeedsScrub = seen.NeedsScrub && p.plan.Now.Sub(v.GetScrub().GetFinishedAt().AsTime()).Abs() >= scrubPause(v)
 	step, forget := nextMaintenance(v, r, seen)
 	j := reconcile.Job{Step: step.String()}
 	switch step {
@@ -94,8 +113,25 @@ func (p *Pass) planReplicaMaintenance(v *catalogv1.Volume, r *argonv1.Replica) {
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.copyBase(ctx, v, r.GetId()) }
 	case compact:
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.compact(ctx, id, r.GetId()) }
+	case recompute:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error {
+			return rc.runThrottled(ctx, func() (bool, error) { return rc.storage.Recompute(id, r.GetId()) })
+		}
+	case requestScrub:
+		j.Run = func(ctx context.Context) error { return rc.requestScrub(ctx, v, r.GetId()) }
 	}
 	p.plan.Add(key, j)
+}
+
+func (rc *Reconciler) requestScrub(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
+	_, err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, _ *argonv1.Replica) error {
+		record.RequestScrub(v)
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("request a scrub: %w", err)
+	}
+	return nil
 }
 
 func (rc *Reconciler) compact(ctx context.Context, volumeID string, replicaID uint32) error {

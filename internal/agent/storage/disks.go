@@ -7,7 +7,9 @@ import (
 	"math/rand/v2"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -30,8 +32,8 @@ type DiskOptions struct {
 	Server *argonv1.Server
 	// LocalDir names the directory of local volumes, which the replica store must leave alone.
 	LocalDir string
-	// ImagePath returns the path of a base image.
-	ImagePath func(imageID string) string
+	// Images holds the base images.
+	Images *image.Store
 	// Promises enables the replicas' promises. It may be nil.
 	Promises *replica.PromiseOptions
 	Log      *slog.Logger
@@ -46,10 +48,17 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	}
 	d := &Disks{host: o.Host, options: replica.Options{
 		FS: layer.OS{}, Other: o.LocalDir, ClusterID: o.ClusterID, BootID: boot,
-		ReserveBytes: host.ReservedBytes, Images: o.ImagePath, InitialIncarnation: randomIncarnation, Promises: o.Promises, Log: o.Log,
+		ReserveBytes: host.ReservedBytes, Images: o.Images.Path, InitialIncarnation: randomIncarnation, Promises: o.Promises, Log: o.Log,
 	}}
 	o.Host.Claim(ctx, disks.Owner{ClusterID: o.ClusterID, ServerID: o.Server.GetMeta().GetId()}, o.Server.GetDisks())
 	all := o.Host.All()
+	for _, disk := range all {
+		disk.CountChecksumErrors(record.Disk(o.Server, disk.Name()).GetChecksumErrors())
+	}
+	d.options.OnImageMismatch = func(id string) {
+		all[0].CountChecksumErrors(1)
+		o.Images.MarkSuspect(id)
+	}
 	if err := d.open(all[0]); err != nil {
 		return nil, err
 	}
@@ -78,6 +87,7 @@ func (d *Disks) open(disk *disks.Disk) error {
 			disk.RecordIOError()
 		}
 	}
+	options.OnMismatch = func() { disk.CountChecksumErrors(1) }
 	store, err := replica.Open(options)
 	if err != nil {
 		return err

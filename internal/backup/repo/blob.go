@@ -1,13 +1,16 @@
 package repo
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // A blob's index is a tree with two levels. The root lists the IDs of pages, and a page lists the IDs
@@ -30,8 +33,28 @@ type node []byte
 func newNode(size, span int64) node { return make(node, (size+span-1)/span*sha256.Size) }
 
 func (n node) len() int              { return len(n) / sha256.Size }
-func (n node) at(i int) chunkID      { return chunkID(n[i*sha256.Size:]) }
 func (n node) set(i int, id chunkID) { copy(n[i*sha256.Size:], id[:]) }
+
+// at returns an entry, or the zero ID if the node is shorter.
+func (n node) at(i int) chunkID {
+	if i >= n.len() {
+		return chunkID{}
+	}
+	return chunkID(n[i*sha256.Size:])
+}
+
+// page is a page of an index. The other fields are consecutive parts of all. In a blob without patches, the
+// patches are all zero and not stored.
+type page struct{ all, chunks, patches, signatures node }
+
+func newPage(size int64, patched bool) page {
+	chunks := newNode(size, ChunkSize)
+	if !patched {
+		return page{all: chunks, chunks: chunks, patches: slices.Clone(chunks)}
+	}
+	all, n := slices.Concat(chunks, chunks, newNode(size, groupChunks*ChunkSize)), len(chunks)
+	return page{all, all[:n], all[n : 2*n], all[2*n:]}
+}
 
 // Bitmap has one bit for each chunk, starting with the lowest bit of the first byte.
 type Bitmap []byte
@@ -49,11 +72,12 @@ func (b Bitmap) Set(off int64) { b[off/ChunkSize/8] |= 1 << (off / ChunkSize % 8
 
 // Blob reads a volume or a file from a repository. It is safe for concurrent use.
 type Blob struct {
-	repo  *Repository
-	scope string
-	size  int64
-	root  node
-	pages cache[int64, []byte]
+	repo    *Repository
+	scope   string
+	size    int64
+	root    node
+	patched bool
+	pages   cache[int64, page]
 }
 
 func checkBlob(ref *argonv1.BackupBlob) error {
@@ -68,8 +92,8 @@ func (r *Repository) OpenBlob(ctx context.Context, ref *argonv1.BackupBlob) (*Bl
 	if err := checkBlob(ref); err != nil {
 		return nil, err
 	}
-	b := &Blob{repo: r, scope: ref.GetScope(), size: int64(ref.GetSizeBytes()), pages: cache[int64, []byte]{limit: cachedPages}}
-	b.root = newNode(b.size, pageSpan)
+	b := &Blob{repo: r, scope: ref.GetScope(), size: int64(ref.GetSizeBytes()), pages: cache[int64, page]{limit: cachedPages}}
+	b.root, b.patched = newNode(b.size, pageSpan), ref.GetPatched()
 	if _, err := r.readChunk(ctx, b.scope, chunkID(ref.GetRoot()), b.root); err != nil {
 		return nil, fmt.Errorf("read index: %w", err)
 	}
@@ -80,14 +104,14 @@ func (r *Repository) OpenBlob(ctx context.Context, ref *argonv1.BackupBlob) (*Bl
 func (b *Blob) Size() int64 { return b.size }
 
 // page returns the index page that covers byte offset off.
-func (b *Blob) page(ctx context.Context, off int64) (node, error) {
+func (b *Blob) page(ctx context.Context, off int64) (page, error) {
 	off -= off % pageSpan
-	return b.pages.get(off, func() ([]byte, error) {
-		page := newNode(min(pageSpan, b.size-off), ChunkSize)
-		if _, err := b.repo.readChunk(ctx, b.scope, b.root.at(int(off/pageSpan)), page); err != nil {
-			return nil, fmt.Errorf("read index: %w", err)
+	return b.pages.get(off, func() (page, error) {
+		p := newPage(min(pageSpan, b.size-off), b.patched)
+		if _, err := b.repo.readChunk(ctx, b.scope, b.root.at(int(off/pageSpan)), p.all); err != nil {
+			return page{}, fmt.Errorf("read index: %w", err)
 		}
-		return page, nil
+		return p, nil
 	})
 }
 
@@ -115,7 +139,7 @@ func (b *Blob) Map(ctx context.Context, off, length int64) (Bitmap, error) {
 			return nil, err
 		}
 		for ; at < end; at += ChunkSize {
-			if err != nil || !page.at(int(at%pageSpan/ChunkSize)).isZero() {
+			if err != nil || !page.chunks.at(int(at%pageSpan/ChunkSize)).isZero() {
 				bits.Set(at - off)
 			}
 		}
@@ -131,12 +155,34 @@ func (b *Blob) ReadChunk(ctx context.Context, p []byte, off int64) error {
 	}
 	page, err := b.page(ctx, off)
 	if err == nil {
-		_, err = b.repo.readChunk(ctx, b.scope, page.at(int(off%pageSpan/ChunkSize)), p)
+		i := int(off % pageSpan / ChunkSize)
+		err = b.readPatched(ctx, page.chunks.at(i), page.patches.at(i), p)
 	}
 	if err != nil {
 		return fmt.Errorf("bytes %d-%d: %w", off, off+int64(len(p))-1, err)
 	}
 	return nil
+}
+
+// readPatched downloads a base and its patch at the same time, so that the patch adds no latency.
+func (b *Blob) readPatched(ctx context.Context, id, patchID chunkID, p []byte) error {
+	if patchID.isZero() {
+		_, err := b.repo.readChunk(ctx, b.scope, id, p)
+		return err
+	}
+	buf := b.repo.buffers.Get().(*buffer)
+	defer b.repo.buffers.Put(buf)
+	var patch []byte
+	g, _ := panics.WithContext(ctx)
+	g.Go(func() (err error) {
+		patch, _, err = b.repo.readUpTo(ctx, b.scope, patchID, buf[:ChunkSize])
+		return err
+	})
+	_, err := b.repo.readChunk(ctx, b.scope, id, p)
+	if err = cmp.Or(err, g.Wait()); err == nil && !applyPatch(p, patch) {
+		return damagedf("%s is not a valid patch", chunkCopy{id: patchID}.name())
+	}
+	return err
 }
 
 // Each calls found concurrently for every chunk that is not all zeros. data is valid only during the

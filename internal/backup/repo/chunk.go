@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -13,6 +14,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/argon-cluster/argon/internal/backup/backend"
 )
 
 // ChunkSize is the size of a chunk in bytes. Only the last chunk of a blob is shorter.
@@ -116,6 +119,28 @@ func (r *Repository) loadTags(ctx context.Context, dir string) (tagSet, error) {
 	return newTagSet(tags), nil
 }
 
+// listCopies returns up to limit of the stored copies.
+func (r *Repository) listCopies(ctx context.Context, limit int) (tagSet, error) {
+	var tags []uint64
+	err := r.backend.List(ctx, chunksDir, func(o backend.Object) error {
+		if limit--; limit < 0 {
+			return fs.SkipAll
+		}
+		if c, ok := parseCopy(o.Name); ok && o.Size > sealOverhead {
+			tags = append(tags, c.tag())
+		}
+		return nil
+	})
+	if err != nil && limit >= 0 {
+		return nil, fmt.Errorf("list %s: %w", chunksDir, err)
+	}
+	return newTagSet(tags), nil
+}
+
+func isZeros(data []byte) bool {
+	return len(data) == 0 || data[0] == 0 && bytes.Equal(data[1:], data[:len(data)-1])
+}
+
 // encodeChunk compresses and encrypts a chunk into buf.
 func (r *Repository) encodeChunk(c chunkCopy, data []byte, buf *buffer) []byte {
 	object := r.encoder.EncodeAll(data, append(buf[:saltSize], encodingZstd))
@@ -132,48 +157,58 @@ func (r *Repository) readChunk(ctx context.Context, scope string, id chunkID, p 
 		clear(p)
 		return nil, nil
 	}
+	data, corrupt, err := r.readUpTo(ctx, scope, id, p)
+	if err == nil && len(data) != len(p) {
+		err = damagedf("%s is too short", chunkCopy{id: id}.name())
+	}
+	return corrupt, err
+}
+
+// readUpTo is like readChunk for a stored chunk that may be shorter than p. It returns the part of p that it has filled.
+func (r *Repository) readUpTo(ctx context.Context, scope string, id chunkID, p []byte) (_ []byte, corrupt []chunkCopy, _ error) {
 	var damage error
 	for number := range uint8(maxCopies) {
 		c := chunkCopy{id, number}
-		switch err := r.readCopy(ctx, scope, c, p); {
+		switch n, err := r.readCopy(ctx, scope, c, p); {
 		case errors.Is(err, ErrDamaged):
 			corrupt, damage = append(corrupt, c), err
 		case !errors.Is(err, fs.ErrNotExist):
-			return corrupt, err
+			return p[:n], corrupt, err
 		}
 	}
 	// An unmounted directory must not be mistaken for the loss of every chunk.
-	return corrupt, cmp.Or(r.checkKey(ctx), damage, damagedf("%s is missing", chunkCopy{id: id}.name()))
+	return nil, corrupt, cmp.Or(r.checkKey(ctx), damage, damagedf("%s is missing", chunkCopy{id: id}.name()))
 }
 
-func (r *Repository) readCopy(ctx context.Context, scope string, c chunkCopy, p []byte) error {
+func (r *Repository) readCopy(ctx context.Context, scope string, c chunkCopy, p []byte) (int, error) {
 	buf := r.buffers.Get().(*buffer)
 	defer r.buffers.Put(buf)
 	plaintext, err := r.load(ctx, c.name(), 1+ChunkSize, buf[:0])
 	if err != nil {
-		return err
+		return 0, err
 	}
 	// The hash is checked although the object is authentic, because a compromised cluster has the key.
-	if !r.decompress(plaintext, p) || r.key.chunkID(scope, p) != c.id {
-		return damagedf("%s does not match its ID", c.name())
+	n, ok := r.decompress(plaintext, p)
+	if !ok || r.key.chunkID(scope, p[:n]) != c.id {
+		return 0, damagedf("%s does not match its ID", c.name())
 	}
-	return nil
+	return n, nil
 }
 
-// decompress decodes a chunk's plaintext into p, and reports whether the result fills p exactly.
-func (r *Repository) decompress(plaintext, p []byte) bool {
+// decompress decodes a chunk's plaintext into p, and reports whether the result fits.
+func (r *Repository) decompress(plaintext, p []byte) (n int, ok bool) {
 	if len(plaintext) == 0 {
-		return false
+		return 0, false
 	}
 	switch payload := plaintext[1:]; plaintext[0] {
 	case encodingRaw:
-		return copy(p, payload) == len(p) && len(payload) == len(p)
+		return copy(p, payload), len(payload) <= len(p)
 	case encodingZstd:
 		// The decoder is much faster if it may write past the end of the chunk.
 		buf := r.buffers.Get().(*buffer)
 		defer r.buffers.Put(buf)
 		data, err := r.decoder.DecodeAll(payload, buf[:0])
-		return err == nil && copy(p, data) == len(p) && len(data) == len(p)
+		return copy(p, data), err == nil && len(data) <= len(p)
 	}
-	return false
+	return 0, false
 }

@@ -69,7 +69,8 @@ func (r *Repository) missingManifestError(ctx context.Context, id string) error 
 func (r *Repository) recordRemoval(ctx context.Context, id string) error {
 	err := r.backend.Put(ctx, tombstoneName(id), nil)
 	if errors.Is(err, backend.ErrFull) {
-		return r.backend.Delete(ctx, entryName(id))
+		err = r.backend.Delete(ctx, entryName(id))
+		_ = r.backend.Put(ctx, tombstoneName(id), nil) // It may fit in the entry's place.
 	}
 	return err
 }
@@ -125,4 +126,19 @@ func (p *pruner) trimInventory(ctx context.Context, now time.Time) error {
 		}
 	}
 	return nil
+}
+
+// RemovalMemory is how long a repository is sure to remember that a backup was removed.
+const RemovalMemory = leftoverAge - pruneTimeout
+
+// Expect restores the missing inventory entries of backups that were not removed. A backup that has vanished without a
+// trace, as in a rollback of the target, then counts as damaged. The backups must be younger than RemovalMemory.
+func (r *Repository) Expect(ctx context.Context, ids []string) error {
+	in, err := r.readInventory(ctx)
+	for _, id := range ids {
+		if err == nil && !in.has(entryName(id)) && !in.has(tombstoneName(id)) {
+			err = r.backend.Put(ctx, entryName(id), nil)
+		}
+	}
+	return err
 }

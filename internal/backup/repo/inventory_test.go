@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"errors"
 	"math"
 	"strings"
 	"testing"
@@ -88,4 +89,15 @@ func TestInventoryGrace(t *testing.T) {
 		expectPrune("after the grace period", true)
 		expectContent(t, r, kept, []byte("a"))
 	})
+}
+
+func TestVanishedBackupIsDamaged(t *testing.T) {
+	r, b := newRepository(t)
+	removed, vanished := incremental(t, r, nil, []byte("a")).GetId(), incremental(t, r, nil, []byte("b")).GetId()
+	check(t, r.Remove(t.Context(), removed))
+	check(t, errors.Join(b.Delete(t.Context(), manifestName(vanished)), b.Delete(t.Context(), entryName(vanished))))
+	check(t, r.Expect(t.Context(), []string{removed, vanished}))
+	if got := verify(t, r).Damaged; len(got) != 1 || got[vanished] == nil {
+		t.Errorf("damaged backups = %v, want only %s", got, vanished)
+	}
 }

@@ -216,7 +216,7 @@ func (p *pruner) markBackup(ctx context.Context, id string) error {
 				if err != nil {
 					return err
 				}
-				p.markNode(page)
+				p.markNode(page.all)
 				p.pages[id] = true
 			}
 		}

@@ -131,7 +131,7 @@ func flipBit(t failer, b backend.Backend, name string) {
 
 func verify(t failer, r *Repository) VerifyResult {
 	t.Helper()
-	result, err := r.Verify(t.Context(), nil, func(_, _ int64) {})
+	result, err := r.Verify(t.Context(), VerifyOptions{Progress: func(_, _ int64) {}})
 	check(t, errors.Join(err, result.RecordErr))
 	return result
 }
@@ -140,18 +140,18 @@ func TestIncrementalBackupIsIndependent(t *testing.T) {
 	r, _ := newRepository(t)
 	data := slices.Concat(randomData(1, ChunkSize), make([]byte, ChunkSize), bytes.Repeat([]byte("text"), ChunkSize/4), randomData(2, 100))
 	first := incremental(t, r, nil, data)
-	if got := first.GetUploadedBytes(); got > ChunkSize+4096 {
+	if got := first.GetUploadedBytes(); got > ChunkSize+signatureSize+4096 {
 		t.Errorf("uploaded %d bytes, want about one incompressible chunk", got)
 	}
 	grown := append(slices.Clone(data), randomData(3, ChunkSize)...)
-	grown[5]++
+	copy(grown, randomData(4, ChunkSize))
 	second := incremental(t, r, first, grown, 0)
 	if got, want := second.GetReadBytes(), uint64(2*ChunkSize+100); got != want {
 		t.Errorf("read %d bytes, want %d: the changed chunk, the one that has grown, and the new one", got, want)
 	}
 	expectContent(t, r, first, data)
 	result, err := r.Prune(t.Context(), PruneOptions{Remove: []string{first.GetId()}})
-	if check(t, err); result.FreedBytes < ChunkSize || result.FreedBytes > ChunkSize+4096 {
+	if check(t, err); result.FreedBytes < ChunkSize || result.FreedBytes > ChunkSize+signatureSize+4096 {
 		t.Errorf("freed %d bytes, want about one chunk", result.FreedBytes)
 	}
 	expectContent(t, r, second, grown)

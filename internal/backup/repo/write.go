@@ -31,6 +31,10 @@ type WriteOptions struct {
 	Lock time.Duration
 	// Parent is the ID of an earlier backup whose unchanged chunks may be reused without reading them.
 	Parent string
+	// Full ignores the parent, and downloads each stored chunk before reusing it.
+	Full bool
+	// NoPatches keeps the backup readable for earlier versions of Argon.
+	NoPatches bool
 }
 
 // Writer writes one backup. It is safe for concurrent use.
@@ -40,9 +44,12 @@ type Writer struct {
 	scope   string
 	parent  *argonv1.Backup
 	// unusable holds the copies that are damaged, or that a prune may delete at any time.
-	unusable  tagSet
-	locker    backend.Locker // nil without Object Lock
-	lockUntil time.Time
+	unusable tagSet
+	// listed holds some or all of the copies that existed when the backup began.
+	listed        tagSet
+	full, patches bool
+	locker        backend.Locker // nil without Object Lock
+	lockUntil     time.Time
 
 	read, uploaded atomic.Uint64
 }
@@ -53,7 +60,7 @@ type Writer struct {
 // prune either waits for this backup or has published its list already. The parent is read last, so its
 // chunks have survived the prunes that ended earlier.
 func (s *Session) NewWriter(ctx context.Context, o WriteOptions) (*Writer, error) {
-	w := &Writer{session: s, repo: s.repo, scope: o.Scope}
+	w := &Writer{session: s, repo: s.repo, scope: o.Scope, full: o.Full, patches: !o.NoPatches}
 	for _, dir := range []string{pruningDir, damageDir} {
 		tags, err := s.repo.loadTags(ctx, dir)
 		if err != nil {
@@ -61,9 +68,10 @@ func (s *Session) NewWriter(ctx context.Context, o WriteOptions) (*Writer, error
 		}
 		w.unusable = newTagSet(append(w.unusable, tags...))
 	}
-	var err error
-	if w.parent, err = s.repo.Get(ctx, o.Parent); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrDamaged) {
-		return nil, err
+	if !o.Full {
+		if err := w.loadParent(ctx, o.Parent); err != nil {
+			return nil, err
+		}
 	}
 	if o.Lock > 0 {
 		if w.locker, _ = s.repo.backend.(backend.Locker); w.locker == nil {
@@ -72,6 +80,27 @@ func (s *Session) NewWriter(ctx context.Context, o WriteOptions) (*Writer, error
 		w.lockUntil = lockDeadline(s.first.Modified, o.Lock)
 	}
 	return w, nil
+}
+
+// listedPerRequest is roughly how many objects a target lists in the time that it takes to look up one.
+const listedPerRequest = 50
+
+// loadParent reads the parent's manifest, and finds out which chunks exist. In a repository that is much larger than the
+// parent, it stops early, and inherit looks the remaining chunks up.
+func (w *Writer) loadParent(ctx context.Context, id string) (err error) {
+	w.parent, err = w.repo.Get(ctx, id)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrDamaged) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	var chunks uint64
+	for _, blob := range blobsOf(w.parent) {
+		chunks += blob.GetDataBytes() / ChunkSize
+	}
+	w.listed, err = w.repo.listCopies(ctx, int(min(chunks*listedPerRequest, maxTags)))
+	return err
 }
 
 // lockDeadline rounds the end of a lock up, so that successive backups share a deadline. Only the first
@@ -114,59 +143,36 @@ func (s Source) BytesToRead() (n int64) {
 // WriteBlob stores a blob with a complete index.
 func (w *Writer) WriteBlob(ctx context.Context, s Source) (*argonv1.BackupBlob, error) {
 	var base *Blob
-	if s.Base != nil && s.Base.GetScope() == w.scope {
+	if s.Base != nil && s.Base.GetScope() == w.scope && (w.patches || !s.Base.GetPatched()) {
 		base, _ = w.repo.OpenBlob(ctx, s.Base) // Without the base, all data is read.
 	}
-	index := indexBuilder{writer: w}
+	index := indexBuilder{writer: w, patched: w.patches}
 	for start := int64(0); start < s.Size; start += pageSpan {
-		var basePage node
+		var basePage page
 		if base != nil && start < base.size {
 			basePage, _ = base.page(ctx, start)
 		}
 		size := min(pageSpan, s.Size-start)
-		page := newNode(size, ChunkSize)
-		err := parallel(ctx, page.len(), func(ctx context.Context, i int) error {
-			id, err := w.writeChunk(ctx, s, start+int64(i)*ChunkSize, basePage)
-			page.set(i, id)
-			return err
-		})
-		if err == nil {
-			err = index.addPage(ctx, page, size)
+		p := newPage(size, w.patches)
+		for group := 0; group*groupChunks < p.chunks.len(); group++ {
+			if err := w.writeGroup(ctx, s, start, p, basePage, group); err != nil {
+				return nil, err
+			}
 		}
-		if err != nil {
+		if err := index.addPage(ctx, p, size); err != nil {
 			return nil, err
 		}
 	}
 	return index.finish(ctx)
 }
 
-func (w *Writer) writeChunk(ctx context.Context, s Source, off int64, basePage node) (chunkID, error) {
-	if !s.Data.Has(off) {
-		return chunkID{}, nil
-	}
-	if basePage != nil && s.unchanged(off) {
-		id := basePage.at(int(off % pageSpan / ChunkSize))
-		if ok, err := w.inherit(ctx, id); ok || err != nil {
-			return id, err
-		}
-	}
-	buf := w.repo.buffers.Get().(*buffer)
-	defer w.repo.buffers.Put(buf)
-	data := buf[:min(ChunkSize, s.Size-off)]
-	if err := s.Read(ctx, data, off); err != nil {
-		return chunkID{}, err
-	}
-	w.read.Add(uint64(len(data)))
-	return w.store(ctx, data)
-}
-
 // WriteStream stores a blob of unknown size.
 func (w *Writer) WriteStream(ctx context.Context, from io.Reader) (*argonv1.BackupBlob, error) {
 	index := indexBuilder{writer: w}
 	for {
-		page, size, err := w.streamPage(ctx, from)
+		chunks, size, err := w.streamPage(ctx, from)
 		if err == nil && size > 0 {
-			err = index.addPage(ctx, page, size)
+			err = index.addPage(ctx, page{all: chunks, chunks: chunks}, size)
 		}
 		if err != nil {
 			return nil, err
@@ -205,18 +211,19 @@ type indexBuilder struct {
 	writer     *Writer
 	root       node
 	size, data int64
+	patched    bool
 }
 
-func (x *indexBuilder) addPage(ctx context.Context, page node, size int64) error {
+func (x *indexBuilder) addPage(ctx context.Context, p page, size int64) error {
 	if x.size += size; x.size > MaxBlobSize {
 		return fmt.Errorf("source is larger than %d TiB", MaxBlobSize>>40)
 	}
-	for i := range page.len() {
-		if !page.at(i).isZero() {
+	for i := range p.chunks.len() {
+		if !p.chunks.at(i).isZero() {
 			x.data += min(ChunkSize, size-int64(i)*ChunkSize)
 		}
 	}
-	id, err := x.writer.storeNode(ctx, page)
+	id, err := x.writer.storeNode(ctx, p.all)
 	x.root = append(x.root, id[:]...)
 	return err
 }
@@ -226,17 +233,23 @@ func (x *indexBuilder) finish(ctx context.Context) (*argonv1.BackupBlob, error) 
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.BackupBlob{SizeBytes: uint64(x.size), DataBytes: uint64(x.data), Root: id[:], Scope: x.writer.scope}, nil
+	return &argonv1.BackupBlob{
+		SizeBytes: uint64(x.size), DataBytes: uint64(x.data), Root: id[:], Scope: x.writer.scope, Patched: x.patched,
+	}, nil
 }
 
-// inherit reports whether a chunk of the parent can be used without uploading it again.
-func (w *Writer) inherit(ctx context.Context, id chunkID) (bool, error) {
+// inherit reports whether chunks of the parent still exist, and can be used without uploading them again.
+func (w *Writer) inherit(ctx context.Context, ids ...chunkID) (bool, error) {
 	locked := w.locker == nil || !w.parent.GetLockedUntil().AsTime().Before(w.lockUntil)
-	if id.isZero() || locked && !w.unusable.hasAnyCopy(id) {
-		return true, nil
+	for _, id := range ids {
+		if id.isZero() || locked && w.listed.hasAnyCopy(id) && !w.unusable.hasAnyCopy(id) {
+			continue
+		}
+		if _, stored, err := w.reuse(ctx, id, nil); !stored || err != nil {
+			return false, err
+		}
 	}
-	_, stored, err := w.reuse(ctx, id, nil)
-	return stored, err
+	return true, nil
 }
 
 // reuse returns the first copy of a chunk that the backup may use, and reports whether it is stored
@@ -263,16 +276,22 @@ func (w *Writer) reuse(ctx context.Context, id chunkID, corrupt []chunkCopy) (c 
 
 // store makes sure that the repository has a copy of a chunk besides the given corrupt ones.
 func (w *Writer) store(ctx context.Context, data []byte, corrupt ...chunkCopy) (chunkID, error) {
-	if len(data) == 0 || data[0] == 0 && bytes.Equal(data[1:], data[:len(data)-1]) {
+	if isZeros(data) {
 		return chunkID{}, nil
 	}
 	c, stored, err := w.reuse(ctx, w.repo.key.chunkID(w.scope, data), corrupt)
-	if stored || err != nil {
+	if stored && !w.full || err != nil {
 		return c.id, err
 	}
 	buf := w.repo.buffers.Get().(*buffer)
 	defer w.repo.buffers.Put(buf)
-	return c.id, w.put(ctx, c.name(), w.repo.encodeChunk(c, data, buf))
+	if !stored {
+		return c.id, w.put(ctx, c.name(), w.repo.encodeChunk(c, data, buf))
+	}
+	if _, err = w.repo.readCopy(ctx, w.scope, c, buf[:len(data)]); errors.Is(err, ErrDamaged) {
+		return w.store(ctx, data, append(corrupt, c)...)
+	}
+	return c.id, err
 }
 
 // storeNode stores a part of an index and reads it back, because gigabytes of data depend on it.

@@ -137,3 +137,18 @@ func SnapshotServers(v *catalogv1.Volume, s *argonv1.Snapshot) []string {
 func NoInSyncReplica(v *catalogv1.Volume) string {
 	return "volume " + v.GetMeta().GetName() + " has no in-sync replica"
 }
+
+// DamagedRanges returns the unreadable ranges of a volume and of its existing snapshots.
+func DamagedRanges(v *catalogv1.Volume) []*argonv1.DamagedRange {
+	return slices.DeleteFunc(slices.Clone(v.GetDamagedRanges()), func(d *argonv1.DamagedRange) bool {
+		return d.GetSnapshotId() != 0 && Snapshot(v, d.GetSnapshotId()) == nil
+	})
+}
+
+// RequestScrub requests a scrub of a volume, unless one is pending.
+func RequestScrub(v *catalogv1.Volume) {
+	if v.Scrub == nil {
+		v.Scrub = &argonv1.Scrub{}
+	}
+	v.Scrub.Requested = max(v.Scrub.Requested, v.Scrub.Finished+1)
+}

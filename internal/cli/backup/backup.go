@@ -49,6 +49,7 @@ With -o json, the output is the job, or a list if there are several subjects.`,
 	follow, req := addFollower(sess, cmd), &argonv1.CreateBackupRequest{}
 	addTarget(sess, cmd, &req.Target, onlyTarget)
 	cmd.Flags().BoolVar(&req.Memory, "memory", false, "include the memory of a running machine")
+	cmd.Flags().BoolVar(&req.Full, "full", false, "read all data again, and verify every stored chunk before reusing it")
 	addBandwidth(cmd, &req.BytesPerSecond, "the target's limit")
 	cmd.Flags().StringVar(&req.Comment, "comment", "", "store this `TEXT` with the backup")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -169,7 +170,9 @@ func describeRemoval(ctx context.Context, c *client.Client, target string, ids [
 func verifyCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "verify [BACKUP]", Short: "Check backups for missing or damaged chunks",
-		Long: `Downloads and authenticates every chunk of one backup, or of the whole target.
+		Long: `Downloads and authenticates the chunks of one backup, or of the whole target.
+If the target has more than 10,000 chunks, each run checks that all of them
+exist, and downloads another seventh. With --repository, it downloads all.
 The next backup uploads damaged chunks again.
 
 ` + backupHelp,
@@ -177,6 +180,7 @@ The next backup uploads damaged chunks again.
 		Args:    takesOptional("BACKUP"), ValidArgsFunction: completion.Args(sess, backupNames),
 	}
 	follow, req := addFollower(sess, cmd), &argonv1.VerifyBackupsRequest{}
+	cmd.Flags().BoolVar(&req.Full, "full", false, "download all chunks of a large target, not only the next seventh")
 	addTarget(sess, cmd, &req.Target, onlyTarget)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = optional(args)

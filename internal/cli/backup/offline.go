@@ -94,7 +94,7 @@ func (r *repository) verify(ctx context.Context, f output.Format, name string) e
 		ids = append(ids, b.GetId())
 	}
 	bar := newBar(r.sess)
-	res, err := r.Verify(ctx, ids, func(done, total int64) { bar.show("verifying", done, total) })
+	res, err := r.Verify(ctx, repo.VerifyOptions{IDs: ids, Progress: func(done, total int64) { bar.show("verifying", done, total) }})
 	if bar.Finish(); err != nil {
 		return err
 	}

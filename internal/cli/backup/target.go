@@ -128,7 +128,7 @@ func addTargetFlags(sess *session.Session, cmd *cobra.Command) *targetFlags {
 	addBandwidth(cmd, &t.spec.BytesPerSecond, "no limit")
 	f.Uint32Var(&t.spec.MaxJobs, "max-jobs", 0, "run at most `N` backups at once (initially 4)")
 	f.StringVar(&t.spec.VerifySchedule, "verify-schedule", "",
-		"verify the backups on this `CRON` schedule in UTC, or \"never\" (initially weekly)")
+		"verify the backups on this `CRON` schedule in UTC, or \"never\" (initially daily)")
 	f.StringVar(&t.spec.PruneSchedule, "prune-schedule", "",
 		"prune the backups on this `CRON` schedule in UTC, or \"never\" (initially daily)")
 	cmd.MarkFlagsMutuallyExclusive("credentials", "credentials-file")

@@ -251,6 +251,9 @@ func diskState(v *argonv1.DiskView) output.Cell {
 	case d.GetLeaving():
 		return output.Plain("unused")
 	}
+	if n := v.GetDisk().GetChecksumErrors(); n > 0 {
+		return output.Cell{Text: english.Plural(int(n), "checksum error", ""), Color: output.Yellow}
+	}
 	return output.Cell{Text: "healthy", Color: output.Green}
 }
 

@@ -92,9 +92,9 @@ func scrubCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "scrub NAME",
 		Short: "Verify a volume's replicas and repair corrupted regions",
-		Long: `Compares the checksums of a volume's replicas, including its snapshots, in the
-background at a limited rate. A region that differs is repaired if a replica is
-known to have the good data. Every volume is also scrubbed automatically once a
+		Long: `Verifies and compares all replicas of a volume, including its snapshots, in the
+background at a limited rate. Damaged data is repaired if any in-sync replica
+still has a good copy of it. Every volume is also scrubbed automatically once a
 week; see argon cluster set.`,
 		Example:           "  argon volume scrub db --wait\n  argon volume show db",
 		Args:              command.Takes("NAME"),

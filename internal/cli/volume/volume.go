@@ -151,7 +151,7 @@ func volumeHealth(v *argonv1.Volume) output.Cell {
 	switch v.GetStatus().GetHealth() {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY:
 		c.Color = output.Green
-	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE:
+	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_DAMAGED:
 		c.Color = output.Red
 	}
 	if move := v.GetStatus().GetMove(); move != nil {

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/restore"
 )
 
@@ -123,8 +124,13 @@ func primary(was, is, next *catalogv1.Volume) {
 	if s := is.GetScrub(); s.GetFinished() > was.GetScrub().GetFinished() {
 		next.Scrub = &argonv1.Scrub{
 			Requested: max(was.GetScrub().GetRequested(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
-			Regions: s.Regions, Repaired: s.Repaired, Unresolved: s.Unresolved,
+			Regions: s.Regions, Repaired: s.Repaired, Unresolved: s.Unresolved, Lost: s.Lost,
 		}
+	}
+	next.DamagedRanges = nil
+	for _, d := range is.GetDamagedRanges()[:min(len(is.GetDamagedRanges()), mirror.MaxDamagedRanges)] {
+		start, end := min(d.GetStart(), next.SizeBytes), min(d.GetEnd(), next.SizeBytes)
+		next.DamagedRanges = append(next.DamagedRanges, &argonv1.DamagedRange{SnapshotId: d.GetSnapshotId(), Start: start, End: end})
 	}
 	if is.GetHistoryId() == next.GetGeneration() {
 		next.HistoryId = is.GetHistoryId()
@@ -195,6 +201,9 @@ func (c checker) ownReplicas(was, is, next *catalogv1.Volume) {
 			continue
 		}
 		r.Reason, r.Based = to.Reason, r.Based && to.Based
+		if record.InSync(r) && record.ScrubPending(is) && driver.Of(was).Scrub {
+			record.RequestScrub(next)
+		}
 		switch from := r.GetState(); {
 		case from == creating && (to.State == creating || to.State == outOfSync || to.State == inSync && record.Unwritten(was)):
 			r.State, r.Since, r.Disk, r.Incarnation, r.EqualBefore = to.State, to.Since, to.Disk, to.Incarnation, to.EqualBefore

@@ -126,8 +126,8 @@ func (r *Recovery) failRestoreJobs(ctx context.Context, store *catalog.Store) er
 // markUnclean on each volume.
 //
 // A replica may have regions whose stamp is newer than the generation in the backup, even within
-// the same epoch. A write with an older generation would not update such a stamp. The region's old
-// checksum would then still be trusted, although the data has changed.
+// the same epoch. A write with an older generation would not update such a stamp. Resyncs and
+// backups could then not tell when the region was written.
 func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store) error {
 	now := r.opts.Now()
 	for batch := range slices.Chunk(byName(&r.State.Volumes), volumesPerTxn) {

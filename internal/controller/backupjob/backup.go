@@ -110,13 +110,18 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 		return nil, err
 	}
 	defer j.closeSession(session)
-	all, _, err := j.repo.List(ctx)
+	j.expectRecentBackups(ctx)
+	all, unreadable, err := j.repo.List(ctx)
+	if err == nil && len(unreadable) > 0 {
+		err = j.updateTarget(ctx, func(t *catalogv1.BackupTarget) { addDamaged(t, unreadable) })
+	}
 	if err != nil {
 		return nil, err
 	}
 	parent, sequence := retention.Predecessor(all, b)
 	w, err := session.NewWriter(ctx, repo.WriteOptions{
 		Scope: b.GetProjectId(), Lock: j.target.GetSpec().GetObjectLock().AsDuration(), Parent: parent.GetId(),
+		Full: j.spec.GetFull(), NoPatches: st.Cluster.GetSchemaVersion() < catalog.PatchedBackupsSchema,
 	})
 	if err != nil {
 		return nil, err

@@ -26,6 +26,8 @@ const (
 	inventoryGrace = 7 * 24 * time.Hour
 	// maxDamagedIDs bounds the size of a target's record.
 	maxDamagedIDs = 10_000
+	// rotateAbove is the number of chunks, about 10 GiB, up to which every verification downloads a whole target.
+	rotateAbove = 10_000
 )
 
 // verify checks the backups in the job's entries, or all backups.
@@ -34,7 +36,7 @@ func (j *job) verify(ctx context.Context) (string, error) {
 	for _, e := range j.spec.GetEntries() {
 		ids = append(ids, e.GetBackupId())
 	}
-	result, err := j.repo.Verify(ctx, ids, func(done, total int64) { j.meter.set("verifying", done, total) })
+	result, err := j.checkBackups(ctx, ids)
 	if err != nil {
 		return "", j.targetError(err)
 	}
@@ -48,14 +50,52 @@ func (j *job) verify(ctx context.Context) (string, error) {
 	err = j.updateTarget(ctx, func(t *catalogv1.BackupTarget) {
 		if backups.ForgetDamage(t, ids...); len(ids) == 0 {
 			t.DamagedBackupIds = nil
+			t.Verifications++
 		}
-		t.DamagedBackupIds = append(t.DamagedBackupIds, damaged[max(0, len(damaged)-maxDamagedIDs):]...)
+		addDamaged(t, damaged)
 	})
 	if len(damaged) > 0 {
 		err = fmt.Errorf("found damage in %d of %s: the next backup uploads the damaged chunks again if the source still has their data",
 			len(damaged), english.Plural(result.Backups, "backup", ""))
 	}
-	return english.Plural(result.Backups, "backup is", "backups are") + " intact", err
+	subject := english.Plural(result.Backups, "backup is", "backups are")
+	if result.Parts > 1 {
+		return fmt.Sprintf("%s complete, and part %d of %d of the data is intact", subject, result.Part+1, result.Parts), err
+	}
+	return subject + " intact", err
+}
+
+// checkBackups verifies the given backups or, if there are none, the whole target.
+func (j *job) checkBackups(ctx context.Context, ids []string) (repo.VerifyResult, error) {
+	o := repo.VerifyOptions{IDs: ids, Progress: func(done, total int64) { j.meter.set("verifying", done, total) }}
+	if len(ids) == 0 && !j.spec.GetFull() {
+		o.RotateAbove, o.Round = rotateAbove, j.target.GetVerifications()
+	}
+	j.expectRecentBackups(ctx)
+	return j.repo.Verify(ctx, o)
+}
+
+// expectRecentBackups tells the repository which backups this cluster has recently written to it.
+func (j *job) expectRecentBackups(ctx context.Context) {
+	if !backupplan.MayWrite(j.target) {
+		return
+	}
+	var ids []string
+	for done := range j.View.State().BackupJobs.Values() {
+		here := done.GetTarget() == j.spec.GetTarget() && done.GetMeta().GetCreatedRevision() > j.target.GetMeta().GetCreatedRevision()
+		recent := j.Now().Sub(done.GetEnded().AsTime()) < repo.RemovalMemory
+		if here && recent && done.GetType() == record.JobBackup && done.GetState() == record.JobSucceeded {
+			ids = append(ids, done.GetMeta().GetName())
+		}
+	}
+	if err := j.repo.Expect(ctx, ids); err != nil {
+		j.warnf("check for vanished backups: %v", err)
+	}
+}
+
+func addDamaged(t *catalogv1.BackupTarget, ids []string) {
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(t.GetDamagedBackupIds(), ids))))
+	t.DamagedBackupIds = all[max(0, len(all)-maxDamagedIDs):]
 }
 
 func (j *job) updateTarget(ctx context.Context, change func(*catalogv1.BackupTarget)) error {

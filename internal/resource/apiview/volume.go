@@ -75,6 +75,7 @@ func volumeStatus(st *catalog.State, v *catalogv1.Volume) *argonv1.VolumeStatus 
 		Store: driver.StoreName(v), Engine: cmp.Or(v.GetStore(), driver.Default), Primary: st.VolumeStatus.Get(id),
 		Base: baseName(st, v.GetBase()), Clones: resource.NamesOf(lineage.Clones(st, id, 0)), Trusted: record.Trusted(v),
 	}, v, v.GetBase())
+	s.DamagedRanges = record.DamagedRanges(v)
 	for m := range st.MachinesOf(id) {
 		s.Machine = m.GetMeta().GetName()
 	}

@@ -317,6 +317,7 @@ func (s Service) CreateBackup(ctx context.Context, req *argonv1.CreateBackupRequ
 	}
 	j, err := submit(ctx, s.Env, t, &argonv1.BackupJob{
 		Type: record.JobBackup, Subject: subject, Memory: req.GetMemory(), BytesPerSecond: req.GetBytesPerSecond(),
+		Full:      req.GetFull(),
 		Comment:   req.GetComment(),
 		SubjectId: backupplan.SubjectID(st, subject),
 	})
@@ -353,7 +354,7 @@ func entryOf(b *argonv1.Backup) *argonv1.BackupJobEntry {
 
 // VerifyBackups starts a verification job.
 func (s Service) VerifyBackups(ctx context.Context, req *argonv1.VerifyBackupsRequest) (*argonv1.VerifyBackupsResponse, error) {
-	j := &argonv1.BackupJob{Type: record.JobVerify}
+	j := &argonv1.BackupJob{Type: record.JobVerify, Full: req.GetFull()}
 	var b stored
 	st, err := s.Env.CurrentState(ctx)
 	if err == nil && req.GetName() == "" {

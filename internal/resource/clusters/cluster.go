@@ -28,6 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -226,8 +227,7 @@ func fillStatus(res *argonv1.StatusResponse, st *catalog.State, serverID string,
 	res.VolumesTotal = uint32(st.Volumes.Len())
 	for v := range st.Volumes.Values() {
 		health, _ := apiview.VolumeHealth(st, v)
-		if health == argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED ||
-			health == argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE {
+		if driver.Impaired(health) {
 			res.VolumesDegraded++
 		}
 	}

@@ -77,12 +77,7 @@ func (s Service) ScrubVolume(ctx context.Context, req *argonv1.ScrubVolumeReques
 		if err := checkAttachable(st, v, "scrub"); err != nil {
 			return err
 		}
-		if v.GetScrub() == nil {
-			v.Scrub = &argonv1.Scrub{}
-		}
-		if !record.ScrubPending(v) {
-			v.Scrub.Requested = v.GetScrub().GetFinished() + 1
-		}
+		record.RequestScrub(v)
 		number = v.GetScrub().GetRequested()
 		return nil
 	})

@@ -109,9 +109,6 @@ func (v snapshotView) Close() error {
 	return v.View.Close()
 }
 
-// ReadAt implements stream.Snapshot. It verifies the data and never returns corrupt blocks.
-func (v snapshotView) ReadAt(p []byte, off int64) error { return v.ReadVerified(p, off) }
-
 // Changed implements stream.Snapshot.
 func (v snapshotView) Changed(since uint64, off, n, grain int64, bits []byte) error {
 	if since == 0 {

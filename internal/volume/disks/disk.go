@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -27,9 +28,10 @@ type Disk struct {
 	path string
 	// entry is this disk's entry in the server's list of added disks. It is empty for the server's
 	// main disk, which is not in that list.
-	entry    diskEntry
-	device   uint64 // device number of the file system
-	hardware hardware
+	entry          diskEntry
+	device         uint64 // device number of the file system
+	hardware       hardware
+	checksumErrors atomic.Uint64
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
 	peerLatency func() time.Duration
@@ -170,9 +172,12 @@ func (d *Disk) State() *argonv1.Disk {
 	}
 	return &argonv1.Disk{
 		Id: d.entry.ID, Name: d.entry.Name, Class: d.entry.Class, Path: d.path, Problem: problem,
-		Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware),
+		Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware), ChecksumErrors: d.checksumErrors.Load(),
 	}
 }
+
+// CountChecksumErrors adds to the number of pages that the disk has returned with wrong data.
+func (d *Disk) CountChecksumErrors(n uint64) { d.checksumErrors.Add(n) }
 
 // set records the result of a probe. An empty problem means that the disk is healthy.
 func (d *Disk) set(problem string) {

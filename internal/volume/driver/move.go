@@ -73,7 +73,7 @@ func CancelMove(v *catalogv1.Volume, now time.Time) {
 func CompleteMove(v *catalogv1.Volume, now time.Time) {
 	discardData(v, StoreName(v), "the volume has moved to another store", now)
 	v.Store, v.StoreName = Engine(v.GetMove().GetStore())
-	v.Move, v.Base, v.Scrub, v.DesiredReplicas = nil, nil, nil, ReplicasOf(v)
+	v.Move, v.Base, v.Scrub, v.DamagedRanges, v.DesiredReplicas = nil, nil, nil, nil, ReplicasOf(v)
 }
 
 // discardData requests the deletion of a volume's data in the named store.

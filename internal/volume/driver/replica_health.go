@@ -22,9 +22,15 @@ const (
 	healthy      = argonv1.VolumeHealth_VOLUME_HEALTH_HEALTHY
 	degraded     = argonv1.VolumeHealth_VOLUME_HEALTH_DEGRADED
 	unavailable  = argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE
+	damaged      = argonv1.VolumeHealth_VOLUME_HEALTH_DAMAGED
 	beingCreated = argonv1.VolumeHealth_VOLUME_HEALTH_CREATING
 	beingRemoved = argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING
 )
+
+// Impaired reports whether a volume with this health lacks replicas or data.
+func Impaired(health argonv1.VolumeHealth) bool {
+	return health == degraded || health == unavailable || health == damaged
+}
 
 // Health implements Driver.
 func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
@@ -75,7 +81,10 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 	case alive == 0:
 		return unavailable, record.Hintf("in sync only on %s, which is down: start that server", strings.Join(away, ", "))
 	case alive >= wanted:
-		return healthy, cmp.Or(scrubAdvice(v), placeAdvice(st, v))
+		if damage := DamageAdvice(v); damage != nil {
+			return damaged, damage
+		}
+		return healthy, placeAdvice(st, v)
 	case len(bad) > 0 && len(behind)+len(making) == 0:
 		return degraded, record.Hintf("repair the disk of %s, or add a server for a new replica", strings.Join(bad, ", "))
 	case len(away) > 0:
@@ -109,11 +118,28 @@ func creatingAdvice(st *catalog.State, v *catalogv1.Volume, making []string) *ar
 	return record.Hint("being created on " + strings.Join(making, ", "))
 }
 
-// scrubAdvice reports mismatches that the last scrub could not resolve and that need an operator.
-func scrubAdvice(v *catalogv1.Volume) *argonv1.Hint {
-	if n := v.GetScrub().GetUnresolved(); n > 0 {
+// DamageAdvice describes the data of a volume that cannot be repaired, or returns nil if none is known.
+func DamageAdvice(v *catalogv1.Volume) *argonv1.Hint {
+	const maxListed = 4
+	var places []string
+	for _, d := range record.DamagedRanges(v) {
+		place := fmt.Sprintf("%d-%d", d.GetStart(), d.GetEnd()-1)
+		if d.GetSnapshotId() != 0 {
+			place += " of snapshot " + record.Snapshot(v, d.GetSnapshotId()).GetName()
+		}
+		places = append(places, place)
+	}
+	if len(places) > maxListed {
+		places = append(places[:maxListed], "and others")
+	}
+	switch s := v.GetScrub(); {
+	case v.GetRemoving():
+	case len(places) > 0:
+		return record.Hintf("bytes %s are corrupt on every in-sync replica and cannot be read: "+
+			"overwrite them or restore a backup, and remove damaged snapshots", strings.Join(places, ", "))
+	case s.GetUnresolved() > s.GetLost():
 		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct",
-			english.Plural(int(n), "region", "")),
+			english.Plural(int(s.GetUnresolved()-s.GetLost()), "region", "")),
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, "volume", v.GetMeta().GetName(), "scrub"))
 	}
 	return nil

@@ -21,44 +21,6 @@ type Base interface {
 	Close() error
 }
 
-// OpenImage opens a file as a base.
-func OpenImage(fs FS, name string) (Base, error) {
-	f, err := fs.Open(name, false)
-	if err != nil {
-		return nil, err
-	}
-	size, err := f.Size()
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return image{f, size}, nil
-}
-
-type image struct {
-	file File
-	size int64
-}
-
-func (i image) ReadAt(p []byte, off int64) error {
-	n := max(0, min(int64(len(p)), i.size-off))
-	clear(p[n:])
-	if n == 0 {
-		return nil
-	}
-	_, err := i.file.ReadAt(p[:n], off)
-	return err
-}
-
-func (i image) ReadCached(p []byte, off int64) bool {
-	return off+int64(len(p)) <= i.size && i.file.ReadCached(p, off)
-}
-
-func (i image) Extents(off, n int64, found func(n int64, hole bool) bool) error {
-	return fileExtents(i.file, off, n, found)
-}
-
-func (i image) Close() error { return i.file.Close() }
-
 // fileExtents calls the callback for each hole or data extent in a range of a file.
 func fileExtents(file File, off, n int64, found func(n int64, hole bool) bool) error {
 	for at := off; at < off+n; {
@@ -181,4 +143,18 @@ func (f *Files) BaseReadable() bool {
 	}
 	_, err := c.base.get()
 	return err == nil
+}
+
+// ReopenBase makes the next read open the base again, because its files were replaced. ReopenBase must not run
+// concurrently with CopyDown.
+func (f *Files) ReopenBase() {
+	f.maps.Lock()
+	defer f.maps.Unlock()
+	l := f.chain.Load().base
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.base != nil {
+		_ = l.base.Close() // nothing was written
+		l.base = nil
+	}
 }

@@ -10,7 +10,7 @@ import (
 
 // layerFiles holds the open files of one layer.
 type layerFiles struct {
-	data  File
+	data  *checkedFile
 	table *table
 	// dirty is set if the layer was written while it was the newest layer and has not been synced
 	// since.
@@ -166,6 +166,9 @@ func newGeometry(size uint64, regionSize uint32) geometry {
 
 func (g geometry) regions() int { return regions(uint64(g.size), uint32(g.region)) }
 
+// page returns the number of bytes that one checksum covers.
+func (g geometry) page() int64 { return min(g.block, pageSize) }
+
 // perRegion returns the number of blocks in a region.
 func (g geometry) perRegion() int64 { return g.region / g.block }
 
@@ -198,6 +201,29 @@ func (g geometry) regionOf(block int64) int { return int(block / g.perRegion()) 
 type span struct{ from, to int64 }
 
 func (s span) len() int64 { return s.to - s.from }
+
+func spanOf(p []byte, off int64) span { return span{off, off + int64(len(p))} }
+
+// in returns the range's part of p, which holds the data at offset off. It returns nil if p is nil.
+func (s span) in(p []byte, off int64) []byte {
+	if p == nil {
+		return nil
+	}
+	return p[s.from-off : s.to-off]
+}
+
+// split cuts the range at the multiples of size.
+func (s span) split(size int64) iter.Seq[span] {
+	return func(yield func(span) bool) {
+		for from := s.from; from < s.to; {
+			to := min(s.to, from-from%size+size)
+			if !yield(span{from, to}) {
+				return
+			}
+			from = to
+		}
+	}
+}
 
 // appendSpan appends the byte range s to the list. s must lie after every range in the list. If s
 // is adjacent to the last range, the two are merged.

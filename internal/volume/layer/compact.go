@@ -192,12 +192,12 @@ func (f *Files) moveDown(c *chain, i int, p *movePlan) error {
 		if p.unused[b] {
 			continue
 		}
-		if err := c.copy(lower, c.slots[i+1], g.span(b)); err != nil {
+		if err := f.copy(c, lower, c.slots[i+1], g.span(b)); err != nil {
 			return err
 		}
 	}
 	if !f.hooks.MoveUnsynced {
-		if err := syncFile(lower.data, "moved blocks"); err != nil {
+		if err := lower.data.sync("moved blocks"); err != nil {
 			return err
 		}
 	}
@@ -209,7 +209,7 @@ func (f *Files) moveDown(c *chain, i int, p *movePlan) error {
 	}
 	f.moved(c, i, p.blocks)
 	for _, s := range g.spans(p.blocks) {
-		if err := upper.data.Punch(s.from, s.len()); err != nil {
+		if err := upper.data.punch(s); err != nil {
 			return err
 		}
 	}
@@ -289,6 +289,7 @@ func (f *Files) DropLayer() error {
 	_ = upper.close()
 	// The next Open deletes any leftover files.
 	_ = f.fs.RemoveAll(path.Join(f.dir, dataName(gone.Number)))
+	_ = f.fs.RemoveAll(path.Join(f.dir, sumsName(gone.Number)))
 	_ = f.fs.RemoveAll(path.Join(f.dir, tableName(gone.Number)))
 	return nil
 }

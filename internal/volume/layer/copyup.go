@@ -37,7 +37,7 @@ func (f *Files) fetch(r *request) error {
 		}
 		buffer := copyBuffers.Get().(*[copyStep]byte)
 		r.below = append(r.below, fetched{span: s, buffer: buffer})
-		if err := f.ReadAt(buffer[:s.len()], s.from); err != nil { // ReadAt finds the block even if it has moved
+		if err := f.readToCopy(f.ReadAt, buffer[:s.len()], s.from); err != nil { // ReadAt finds the block even if it has moved
 			return fmt.Errorf("read %d bytes at %d from the layer below: %w", s.len(), s.from, err)
 		}
 	}
@@ -68,7 +68,7 @@ func (b *batch) copyUp(r *request) error {
 	}
 	for _, f := range r.below {
 		if f.wanted {
-			if err := putThin(b.into.data, f.from, f.buffer[:f.len()]); err != nil {
+			if err := b.into.data.put(f.span, f.buffer[:f.len()], true); err != nil {
 				return fmt.Errorf("copy %d bytes at %d from the layer below: %w", f.len(), f.from, err)
 			}
 		}
@@ -77,7 +77,7 @@ func (b *batch) copyUp(r *request) error {
 	defer b.f.maps.RUnlock()
 	for _, w := range wants {
 		err := b.c.runs(b.g, w.from, w.len(), b.c.slot, func(s span, slot uint8) (bool, error) {
-			return true, b.c.copy(b.into, slot, s)
+			return true, b.f.copy(b.c, b.into, slot, s)
 		})
 		if err != nil {
 			return err
@@ -88,10 +88,10 @@ func (b *batch) copyUp(r *request) error {
 
 // copy copies a byte range from one layer to another, by reflink if possible. The source layer is
 // given by its slot, which is its identifier in the block map.
-func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
+func (f *Files) copy(c *chain, into *layerFiles, slot uint8, s span) error {
 	l, to := c.bySlot[slot], into.data
 	if l != nil {
-		if to.Share(l.data, s.from, s.len()) {
+		if to.share(l.data, s) {
 			into.shared.Store(true)
 			return nil
 		}
@@ -101,9 +101,9 @@ func (c *chain) copy(into *layerFiles, slot uint8, s span) error {
 	var failed error
 	err := c.slotExtents(slot, s, func(n int64, hole bool) bool {
 		if hole {
-			failed = to.Punch(at, n) // a failed attempt may have left data here
+			failed = to.punch(span{at, at + n}) // a failed attempt may have left data here
 		} else {
-			failed = c.copyData(to, slot, span{at, at + n})
+			failed = f.copyData(c, to, slot, span{at, at + n})
 		}
 		at += n
 		return failed == nil
@@ -119,15 +119,16 @@ const copyStep = 256 << 10
 
 var copyBuffers = sync.Pool{New: func() any { return new([copyStep]byte) }}
 
-func (c *chain) copyData(to File, slot uint8, s span) error {
+func (f *Files) copyData(c *chain, to *checkedFile, slot uint8, s span) error {
+	read := func(p []byte, off int64) error { return c.readSlot(slot, p, off) }
 	buf := copyBuffers.Get().(*[copyStep]byte)
 	defer copyBuffers.Put(buf)
 	for at := s.from; at < s.to; at += int64(len(buf)) {
 		p := buf[:min(int64(len(buf)), s.to-at)]
-		if err := c.readSlot(slot, p, at); err != nil {
+		if err := f.readToCopy(read, p, at); err != nil {
 			return err
 		}
-		if _, err := to.WriteAt(p, at); err != nil {
+		if err := to.put(spanOf(p, at), p, false); err != nil {
 			return err
 		}
 	}

@@ -9,11 +9,14 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
 const superblockName = "superblock"
 
 func dataName(layer uint32) string  { return fmt.Sprintf("layer-%08d.data", layer) }
+func sumsName(layer uint32) string  { return fmt.Sprintf("layer-%08d.sums", layer) }
 func tableName(layer uint32) string { return fmt.Sprintf("layer-%08d.table", layer) }
 
 // Files is an open replica directory.
@@ -50,14 +53,11 @@ type Files struct {
 	// progress of CopyDown.
 	compacting, flattening cursor
 
-	summing sync.Mutex
-	// sums is the checksum file, opened on first use. zerosSum caches the checksum of an all-zero
-	// range, and the zeros field is that range's length in bytes. The mutex named summing guards
-	// all three.
-	sums     File
-	zeros    int64
-	zerosSum [32]byte
-	frozen   snapshotSums
+	sums       sumTracker
+	marker     *wire.Marker
+	needsScrub atomic.Bool
+	// OnMismatch, if not nil, is called for each page that is found to be damaged. Set it before the first read.
+	OnMismatch func()
 
 	preparing sync.Mutex
 	prepared  *prepared // guarded by preparing
@@ -74,7 +74,8 @@ type Hooks struct {
 	ForgetCopyUp   bool // mark a block as held without copying up the rest of it
 	ForgetFrozen   bool // do not flush writes that preceded a snapshot
 	MoveUnsynced   bool // remove a block from its layer before it is durable in the one below
-	StaleSums      bool // trust a checksum record after its data has been overwritten
+	StaleSums      bool // trust the checksums of data that was written after the last checkpoint
+	ForgetSums     bool // do not sync the checksums at a checkpoint
 }
 
 // SetHooks installs hooks. It is for tests only.
@@ -91,7 +92,7 @@ func Create(fs FS, dir string, sb Superblock) error {
 	if err := fs.RemoveAll(tmp); err != nil {
 		return fmt.Errorf("remove leftover %s: %w", tmp, err)
 	}
-	sb.Layers = []Entry{{}}
+	sb.Layers, sb.Sums = []Entry{{}}, SumState{Valid: true, Before: Unknown}
 	if err := create(fs, tmp, sb); err != nil {
 		return errors.Join(err, fs.RemoveAll(tmp))
 	}
@@ -117,7 +118,8 @@ func create(fs FS, dir string, sb Superblock) error {
 	if err := fs.MkdirAll(dir); err != nil {
 		return fmt.Errorf("create %s: %w", dir, err)
 	}
-	l, err := emptyLayer(fs, dir, 0, sb, nil)
+	f := &Files{fs: fs, dir: dir}
+	l, err := f.emptyLayer(0, sb)
 	if err != nil {
 		return err
 	}
@@ -128,7 +130,7 @@ func create(fs FS, dir string, sb Superblock) error {
 	if err != nil {
 		return err
 	}
-	f := &Files{fs: fs, dir: dir, block: block}
+	f.block = block
 	f.sb.Store(&sb)
 	// Write the superblock twice to allocate both of its on-disk copies, so that later updates
 	// succeed on a full disk.
@@ -140,20 +142,36 @@ func create(fs FS, dir string, sb Superblock) error {
 }
 
 // emptyLayer durably creates the files of an empty layer.
-func emptyLayer(fs FS, dir string, number uint32, sb Superblock, boot func() uint64) (*layerFiles, error) {
-	data, err := emptyFile(fs, path.Join(dir, dataName(number)), int64(sb.Size))
+func (f *Files) emptyLayer(number uint32, sb Superblock) (*layerFiles, error) {
+	g := newGeometry(sb.Size, sb.RegionSize)
+	data, err := emptyFile(f.fs, path.Join(f.dir, dataName(number)), g.size)
 	if err != nil {
 		return nil, err
 	}
-	t := newTable(nil, data, regions(sb.Size, sb.RegionSize), boot)
-	if t.file, err = emptyFile(fs, path.Join(dir, tableName(number)), t.fileSize()); err != nil {
+	sums, err := emptyFile(f.fs, path.Join(f.dir, sumsName(number)), sumsSize(g.size, g.page()))
+	if err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
-	l := &layerFiles{data: data, table: t}
-	if err := fs.SyncDir(dir); err != nil {
-		return nil, errors.Join(fmt.Errorf("sync %s: %w", dir, err), l.close())
+	l := f.newLayer(g, data, sums, nil)
+	if l.table.file, err = emptyFile(f.fs, path.Join(f.dir, tableName(number)), l.table.fileSize()); err != nil {
+		return nil, errors.Join(err, l.data.Close())
+	}
+	if err := f.fs.SyncDir(f.dir); err != nil {
+		return nil, errors.Join(fmt.Errorf("sync %s: %w", f.dir, err), l.close())
 	}
 	return l, nil
+}
+
+func (f *Files) newLayer(g geometry, data, sums, table File) *layerFiles {
+	l := &layerFiles{data: newCheckedFile(data, sums, g.page()), table: newTable(table, data, g.regions(), f.bootNumber)}
+	l.table.hooks, l.data.marker, l.data.needsScrub = f.hooks, f.marker, &f.needsScrub
+	l.data.settled = make(stripeCache, min(l.data.stripeOf(g.size)+1, maxCachedStripes))
+	l.data.onMismatch = func() {
+		if f.OnMismatch != nil {
+			f.OnMismatch()
+		}
+	}
+	return l
 }
 
 // emptyFile creates a zero-filled sparse file.
@@ -187,6 +205,7 @@ func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files,
 		return nil, errors.Join(fmt.Errorf("open replica %s: %w", dir, err), block.Close())
 	}
 	f.sb.Store(&sb)
+	f.marker = wire.NewMarker(sb.VolumeID)
 	low := &lazyBase{ref: sb.Base, size: int64(sb.BaseSize), open: bases}
 	if err := f.openLayers(sb, low); err != nil {
 		return nil, errors.Join(fmt.Errorf("open replica %s: %w", dir, err), f.Close())
@@ -201,11 +220,14 @@ func Open(fs FS, dir, bootID string, bases func(BaseRef) (Base, error)) (*Files,
 func (f *Files) openLayers(sb Superblock, low *lazyBase) error {
 	var layers []*layerFiles
 	var slots []uint8
-	var err error
-	for i, e := range sb.Layers {
+	sums, err := f.openSums()
+	for i := 0; err == nil && i < len(sb.Layers); i++ {
 		var l *layerFiles
-		if l, err = f.openLayer(sb, e); err != nil {
+		if l, err = f.openLayer(sb, sb.Layers[i]); err != nil {
 			break
+		}
+		if !sums.Valid && i >= int(sums.Layers) {
+			l.data.unverified = f.unverifiedAt
 		}
 		layers = append(layers, l)
 		slots = append(slots, uint8(i))
@@ -219,10 +241,20 @@ func (f *Files) openLayers(sb Superblock, low *lazyBase) error {
 	g := newGeometry(sb.Size, sb.RegionSize)
 	c := newChainOf(layers, slots, low, sb, g)
 	f.chain.Store(c)
+	var writes uint64
 	for i := 0; err == nil && i < len(layers); i++ {
 		err = f.loadLayer(c, i, g)
+		writes += layers[i].table.writes(true)
 	}
-	return err
+	if err != nil || f.damaged > 0 || writes >= sums.TableWrites {
+		return err
+	}
+	f.damaged++
+	if c.where != nil {
+		f.lost = true
+		return nil
+	}
+	return f.Update(func(sb *Superblock) { sb.Generation = Unknown }) // Only stamps are missing.
 }
 
 // newChainOf returns a chain whose stamps and block map are still empty.
@@ -246,7 +278,12 @@ func (f *Files) openLayer(sb Superblock, e Entry) (*layerFiles, error) {
 	if err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
-	l := &layerFiles{data: data, table: newTable(file, data, regions(sb.Size, sb.RegionSize), f.bootNumber)}
+	g := newGeometry(sb.Size, sb.RegionSize)
+	sums, err := openSumsFile(f.fs, path.Join(f.dir, sumsName(e.Number)), sumsSize(g.size, g.page()))
+	if err != nil {
+		return nil, errors.Join(err, data.Close(), file.Close())
+	}
+	l := f.newLayer(g, data, sums, file)
 	last := make([]byte, 1)
 	if _, err := data.ReadAt(last, int64(sb.Size)-1); err != nil {
 		return nil, errors.Join(fmt.Errorf("data file of layer %d is shorter than %d bytes: %w", e.Number, sb.Size, err), l.close())
@@ -266,6 +303,7 @@ func (f *Files) loadLayer(c *chain, i int, g geometry) error {
 	if err := syncFile(c.layers[i].table.file, "table"); err != nil {
 		return err
 	}
+	c.layers[i].table.stampsOnly = c.holdsAll(i)
 	damaged, err := c.layers[i].table.load(func(region int, r row) {
 		c.stamp(region, r.stamp)
 		if c.where == nil || c.holdsAll(i) {
@@ -308,10 +346,10 @@ func (f *Files) removeOld() error {
 	if err != nil {
 		return fmt.Errorf("open replica %s: %w", f.dir, err)
 	}
-	keep := map[string]bool{superblockName: true, sumsName: true}
+	keep := map[string]bool{superblockName: true}
 	for _, e := range f.sb.Load().Layers {
 		keep[dataName(e.Number)], keep[tableName(e.Number)] = true, true
-		keep[snapshotSumsName(e.Snapshot)] = e.Snapshot != 0
+		keep[sumsName(e.Number)] = true
 	}
 	for _, n := range names {
 		if !keep[n] {
@@ -378,6 +416,7 @@ func (f *Files) Update(change func(*Superblock)) error {
 	sb := *f.sb.Load()
 	sb.Layers = slices.Clone(sb.Layers)
 	change(&sb)
+	sb.Sums = sb.Sums.after(f.sb.Load().Layers, sb.Layers)
 	sb.Sequence++
 	if err := f.write(sb); err != nil {
 		return fmt.Errorf("replica %s: write superblock: %w", f.dir, err)
@@ -386,7 +425,8 @@ func (f *Files) Update(change func(*Superblock)) error {
 	return nil
 }
 
-// write overwrites the older superblock copy, so that one copy is always intact.
+// write overwrites one superblock copy at a time, so that one is always intact. The second write need not be durable.
+// Without it, damage to the first copy would silently bring back the previous state.
 func (f *Files) write(sb Superblock) error {
 	b, err := sb.Marshal()
 	if err != nil {
@@ -395,7 +435,11 @@ func (f *Files) write(sb Superblock) error {
 	if _, err := f.block.WriteAt(b, int64(sb.Sequence%2)*BlockSize); err != nil {
 		return err
 	}
-	return f.block.Sync()
+	if err := f.block.Sync(); err != nil {
+		return err
+	}
+	_, err = f.block.WriteAt(b, int64(1-sb.Sequence%2)*BlockSize)
+	return permanent(err)
 }
 
 // replace installs a new chain.
@@ -414,7 +458,7 @@ func (f *Files) Reset(change func(*Superblock)) error {
 	next := f.Superblock()
 	change(&next)
 	number := f.nextNumber()
-	l, err := emptyLayer(f.fs, f.dir, number, next, f.bootNumber)
+	l, err := f.emptyLayer(number, next)
 	if err != nil {
 		return fmt.Errorf("replica %s: create new layer: %w", f.dir, err)
 	}
@@ -422,21 +466,22 @@ func (f *Files) Reset(change func(*Superblock)) error {
 	err = f.Update(func(sb *Superblock) {
 		change(sb)
 		sb.Layers, sb.Base, sb.BaseSize = entries, BaseRef{}, 0
+		sb.Sums = SumState{Valid: true, Before: Unknown}
 	})
 	if err != nil {
 		return errors.Join(fmt.Errorf("replica %s: create new layer: %w", f.dir, err), l.close())
 	}
 	old := f.chain.Load()
 	g := newGeometry(next.Size, next.RegionSize)
-	l.table.hooks = f.hooks
+	l.table.stampsOnly = true
+	f.sums.oldest.Store(Unknown)
+	f.sums.next.Store(allRecomputed)
 	f.replace(newChain(entries, []*layerFiles{l}, []uint8{0}, &lazyBase{}, make([]atomic.Uint64, g.regions()), nil))
 	for _, l := range old.layers {
 		_ = l.close() // no longer in use
 	}
 	f.damaged, f.lost, f.compacting, f.flattening = 0, false, cursor{}, cursor{}
-	// The checksums describe the old content.
-	err = errors.Join(f.closeSums(), f.closeSnapshotSums(), f.fs.RemoveAll(path.Join(f.dir, sumsName)))
-	return errors.Join(err, old.base.close(), f.removeOld())
+	return errors.Join(old.base.close(), f.removeOld())
 }
 
 // nextNumber returns an unused layer number.
@@ -478,7 +523,7 @@ func (f *Files) SyncData() error {
 		if frozen && (!l.dirty.Load() || f.hooks.ForgetFrozen) {
 			continue
 		}
-		if err := l.data.Sync(); err != nil {
+		if err := l.data.data.Sync(); err != nil {
 			return err
 		}
 		// The settle method syncs the data file again, and meanwhile pauses the copying of blocks
@@ -504,5 +549,5 @@ func (f *Files) Close() error {
 	for _, l := range f.chain.Load().layers {
 		err = errors.Join(err, l.close())
 	}
-	return errors.Join(err, f.closeSums(), f.closeSnapshotSums(), f.chain.Load().base.close())
+	return errors.Join(err, f.chain.Load().base.close())
 }

@@ -110,6 +110,11 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 	if len(spans) == 0 {
 		return nil
 	}
+	for _, s := range spans { // Unlike a copy, the base can still be repaired.
+		if err := readAll(c.base.extents, c.base.readAt, s); err != nil {
+			return err
+		}
+	}
 	if c.target == 0 {
 		f.commit.mu.Lock()
 		defer f.commit.mu.Unlock()
@@ -121,14 +126,14 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 	}
 	b := &batch{f: f, c: c, g: f.geometry(), into: c.layers[0], marks: map[int]mark{}, held: map[int64]bool{}}
 	for _, s := range spans {
-		if err := c.copy(b.into, 0, s); err != nil {
+		if err := f.copy(c, b.into, 0, s); err != nil {
 			return err
 		}
 		for block := s.from / b.g.block; block*b.g.block < s.to; block++ {
 			b.hold(block)
 		}
 	}
-	if err := syncFile(b.into.data, "copied blocks"); err != nil {
+	if err := b.into.data.sync("copied blocks"); err != nil {
 		return err
 	}
 	if err := b.into.table.apply(sorted(b.marks)); err != nil {

@@ -48,6 +48,8 @@ type File interface {
 	// NextData returns the first data extent at or after off. The bytes before it read as zeros. ok
 	// is false if there is none.
 	NextData(off int64) (start, end int64, ok bool, err error)
+	// HasData reports whether a range is more than a hole. Unlike NextData, it need not scan to the end of an extent.
+	HasData(off, n int64) (bool, error)
 	// Share reflinks a range from another file in the same file system, and reports whether it
 	// succeeded. After a failure the range's content is undefined.
 	Share(from File, off, n int64) bool
@@ -180,6 +182,14 @@ func (f osFile) NextData(off int64) (start, end int64, ok bool, err error) {
 		end, err = unix.Seek(int(f.Fd()), start, unix.SEEK_HOLE)
 	}
 	return start, end, err == nil, err
+}
+
+func (f osFile) HasData(off, n int64) (bool, error) {
+	start, err := unix.Seek(int(f.Fd()), off, unix.SEEK_DATA)
+	if errors.Is(err, unix.ENXIO) {
+		return false, nil
+	}
+	return start < off+n, err
 }
 
 func (f osFile) Punch(off, n int64) error {

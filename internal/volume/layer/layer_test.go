@@ -191,7 +191,7 @@ func TestDataOnARealDisk(t *testing.T) {
 	if err := layer.Create(layer.OS{}, dir, sb); err != nil {
 		t.Fatal(err)
 	}
-	f, err := layer.Open(layer.OS{}, dir, "b", func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(layer.OS{}, base) })
+	f, err := layer.Open(layer.OS{}, dir, "b", func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(layer.OS{}, base, func() {}) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestDataOnARealDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	names, err := filepath.Glob(filepath.Join(dir, "*"))
-	if err != nil || len(names) != 3 {
+	if err != nil || len(names) != 4 {
 		t.Errorf("%v, %v", names, err)
 	}
 	// An externally truncated data file is rejected.

@@ -179,7 +179,7 @@ func (m *model) reopen() (err error) {
 	if m.oneBoot {
 		boot = "boot"
 	}
-	m.files, err = layer.Open(m.open(), "/v/1", boot, func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(m.open(), "/image") })
+	m.files, err = layer.Open(m.open(), "/v/1", boot, func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(m.open(), "/image", func() {}) })
 	if err != nil {
 		return err
 	}

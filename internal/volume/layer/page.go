@@ -133,3 +133,12 @@ func marshalPage(b []byte, page int, seq sequence, rows []row) {
 		binary.LittleEndian.PutUint32(sector[offSectorSum:], sectorSum(sector, page, s))
 	}
 }
+
+// hashRows is a variant of FNV-1a that returns 0 for empty rows.
+func hashRows(rows []row) (hash uint64) {
+	const prime = 1099511628211
+	for _, r := range rows {
+		hash = ((hash^r.stamp)*prime ^ uint64(r.held)) * prime
+	}
+	return hash
+}

@@ -1,14 +1,14 @@
 package layer
 
 import (
-	"bytes"
 	"math"
 	"path/filepath"
 	"runtime"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/volume/wire"
 	"pgregory.net/rapid"
+
+	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
 func drawRows(t *rapid.T, n int) []row {
@@ -103,20 +103,6 @@ func FuzzParsePair(f *testing.F) {
 			got := make([]row, rowsPerPage)
 			if state := parsePair(append(again, make([]byte, BlockSize)...), 0, 1, 0, got); state.damaged > 0 || !equalRows(got, rows) {
 				t.Error("parsed rows do not round-trip")
-			}
-		}
-	})
-}
-
-func FuzzParseSum(f *testing.F) {
-	f.Add(sumRecord{stamp: 7, sum: [16]byte{1}, length: 5}.marshal(3))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if s, ok := parseSum(b, 3); ok && !bytes.Equal(s.marshal(3), b) {
-			t.Errorf("%x was read as %+v", b, s)
-		}
-		if _, ok := parseSum(b, 4); ok {
-			if _, too := parseSum(b, 3); too {
-				t.Error("record is valid for two regions")
 			}
 		}
 	})

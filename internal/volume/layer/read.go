@@ -1,5 +1,7 @@
 package layer
 
+import "slices"
+
 // runs splits the range into runs of consecutive blocks that are stored in the same layer. It calls
 // the found callback for each run, until the callback returns false. The slot function maps a block
 // to the number that identifies its layer.
@@ -20,11 +22,10 @@ func (c *chain) runs(g geometry, off, n int64, slot func(block int64) uint8, fou
 	return nil
 }
 
-// ReadAt fills p with the volume's content at off.
+// ReadAt fills p with the volume's content at off. It returns volume.ErrDamaged instead of wrong data.
 func (f *Files) ReadAt(p []byte, off int64) error {
 	if c := f.chain.Load(); c.where == nil {
-		_, err := c.top().data.ReadAt(p, off)
-		return err
+		return c.top().data.ReadAt(p, off)
 	}
 	f.maps.RLock()
 	defer f.maps.RUnlock()
@@ -39,8 +40,7 @@ func (c *chain) readSlot(slot uint8, p []byte, off int64) error {
 	if l == nil {
 		return c.base.readAt(p, off)
 	}
-	_, err := l.data.ReadAt(p, off)
-	return err
+	return l.data.ReadAt(p, off)
 }
 
 // ReadCached fills p if all of the data is in the page cache, and reports whether it did. It does
@@ -76,7 +76,7 @@ const extentsStep = 256 << 20
 // false. The callback must not use f. Holes read as zeros.
 func (f *Files) Extents(off, n int64, found func(n int64, hole bool) bool) error {
 	if c := f.chain.Load(); c.where == nil {
-		return fileExtents(c.top().data, off, n, found)
+		return c.top().data.Extents(off, n, found)
 	}
 	m := merger{found: found}
 	for at, end := off, off+n; at < end && !m.stopped; at += extentsStep {
@@ -93,7 +93,7 @@ func (f *Files) extentsLocking(off, n int64, m *merger) error {
 	defer f.maps.RUnlock()
 	c := f.chain.Load()
 	if c.where == nil {
-		return fileExtents(c.top().data, off, n, m.add)
+		return c.top().data.Extents(off, n, m.add)
 	}
 	return f.extents(c, c.slot, off, n, m.add)
 }
@@ -107,6 +107,9 @@ type merger struct {
 }
 
 func (m *merger) add(n int64, hole bool) bool {
+	if n == 0 {
+		return !m.stopped
+	}
 	if m.n > 0 && m.hole != hole {
 		m.flush()
 	}
@@ -137,7 +140,7 @@ func (f *Files) extents(c *chain, slot func(block int64) uint8, off, n int64, fo
 
 func (c *chain) slotExtents(slot uint8, s span, found func(n int64, hole bool) bool) error {
 	if l := c.bySlot[slot]; l != nil {
-		return fileExtents(l.data, s.from, s.len(), found)
+		return l.data.Extents(s.from, s.len(), found)
 	}
 	return c.base.extents(s.from, s.len(), found)
 }
@@ -157,4 +160,21 @@ func hasData(extents func(off, n int64, found func(n int64, hole bool) bool) err
 		at += n
 		return true
 	})
+}
+
+// readAll reads the data extents in a range, and returns the first error.
+func readAll(extents func(off, n int64, found func(n int64, hole bool) bool) error, read func([]byte, int64) error, s span) error {
+	var data []span
+	err := extents(s.from, s.len(), func(n int64, hole bool) bool {
+		if s.from += n; !hole {
+			data = slices.AppendSeq(data, span{s.from - n, s.from}.split(copyStep))
+		}
+		return true
+	})
+	buf := copyBuffers.Get().(*[copyStep]byte)
+	defer copyBuffers.Put(buf)
+	for i := 0; err == nil && i < len(data); i++ {
+		err = read(buf[:data[i].len()], data[i].from)
+	}
+	return err
 }

@@ -52,11 +52,10 @@ func (f *Files) prepareLocked() error {
 		return nil
 	}
 	sb, number := f.Superblock(), f.nextNumber()
-	l, err := emptyLayer(f.fs, f.dir, number, sb, f.bootNumber)
+	l, err := f.emptyLayer(number, sb)
 	if err != nil {
 		return fmt.Errorf("replica %s: prepare new layer: %w", f.dir, err)
 	}
-	l.table.hooks = f.hooks
 	f.prepared = &prepared{number: number, layer: l}
 	return nil
 }
@@ -149,8 +148,6 @@ func (f *Files) DeleteSnapshot(id uint32) error {
 		return err
 	}
 	f.replace(newChain(entries, c.layers, c.slots, c.base, c.stamps, c.where))
-	// Ignore the error, because the next Open deletes any leftover file.
-	_ = f.removeSnapshotSums(id)
 	return nil
 }
 
@@ -161,15 +158,9 @@ func (f *Files) Resize(size int64) error {
 		return nil
 	}
 	f.unprepare()
-	if err := f.closeSums(); err != nil { // the checksum file is extended when it is reopened
-		return fmt.Errorf("replica %s: %w", f.dir, err)
-	}
 	c := f.chain.Load()
 	for _, l := range c.layers {
-		err := l.data.Truncate(size)
-		if err == nil {
-			err = syncFile(l.data, "extended data file")
-		}
+		err := l.data.grow(size)
 		if err == nil {
 			err = l.table.resize(g.regions())
 		}

@@ -51,6 +51,7 @@ type Superblock struct {
 	// Base provides the blocks that no layer holds, within the first BaseSize bytes.
 	Base     BaseRef
 	BaseSize uint64
+	Sums     SumState
 }
 
 // RecordBoot records the boot in which the replica is being opened, and reports whether it was last
@@ -60,6 +61,7 @@ func (s *Superblock) RecordBoot(bootID string) (same bool) {
 	if !same || s.Boots == 0 {
 		s.BootID, s.Boots = bootID, s.Boots+1
 	}
+	s.Sums.Valid = s.Sums.Valid && (same || s.Sums.Before == Unknown)
 	return same
 }
 
@@ -104,6 +106,8 @@ const (
 	offBaseImage, offBaseVolume     = 176, 208
 	offBaseSnap, offBaseSize        = 240, 248
 	offEntries, entrySize, offSum   = 256, 28, BlockSize - 4
+	offSumsValid, offSumsLayers     = 94, 95
+	offSumsBefore, offTableWrites   = 3840, 3848
 	entNumber, entSnap, entGen      = 0, 4, 8
 	entBytes                        = 16
 	idLen, bootLen                  = 32, 40
@@ -145,11 +149,30 @@ func (s Superblock) Marshal() ([]byte, error) {
 	binary.LittleEndian.PutUint64(b[offBaseSize:], s.BaseSize)
 	binary.LittleEndian.PutUint32(b[offLayers:], uint32(len(s.Layers)))
 	binary.LittleEndian.PutUint32(b[offBoots:], s.Boots)
+	s.Sums.put(b)
 	for i, e := range s.Layers {
 		e.put(b[offEntries+i*entrySize:])
 	}
 	binary.LittleEndian.PutUint32(b[offSum:], crc32.Checksum(b[:offSum], castagnoli))
 	return b, nil
+}
+
+func (s SumState) put(b []byte) {
+	if s.Valid {
+		b[offSumsValid] = 1
+	}
+	b[offSumsLayers] = s.Layers
+	binary.LittleEndian.PutUint64(b[offSumsBefore:], s.Before)
+	binary.LittleEndian.PutUint64(b[offTableWrites:], s.TableWrites)
+}
+
+func parseSumState(b []byte) SumState {
+	return SumState{
+		Valid:       b[offSumsValid] == 1,
+		Layers:      b[offSumsLayers],
+		Before:      binary.LittleEndian.Uint64(b[offSumsBefore:]),
+		TableWrites: binary.LittleEndian.Uint64(b[offTableWrites:]),
+	}
 }
 
 func (e Entry) put(b []byte) {
@@ -192,6 +215,7 @@ func Parse(b []byte) (Superblock, error) {
 		Health:      wire.Health(b[offHealth]),
 		Clean:       b[offClean] == 1,
 		BootID:      cString(b[offBoot : offBoot+bootLen]),
+		Sums:        parseSumState(b),
 		Boots:       binary.LittleEndian.Uint32(b[offBoots:]),
 	}
 	layers := binary.LittleEndian.Uint32(b[offLayers:])

@@ -19,7 +19,7 @@ import (
 // next boot. After a power failure the previous version of the page applies, and the blocks are
 // read from their old locations.
 //
-// A table keeps only its pages' sequence numbers in memory. The Files type keeps the merged state
+// A table keeps only its pages' sequence numbers and hashes in memory. The Files type keeps the merged state
 // of all tables.
 type table struct {
 	file    File
@@ -27,6 +27,8 @@ type table struct {
 	boot    func() uint64 // current boot number; 0 disables provisional pages
 	hooks   Hooks
 	regions int
+	// stampsOnly is set if the layer holds every block, so that a damaged sector loses only stamps.
+	stampsOnly bool
 
 	commit sync.Mutex // serializes changes
 	err    error      // sticky write or sync error; the on-disk state is unknown
@@ -34,9 +36,12 @@ type table struct {
 	// provisional is the set of table pages that have been written but not yet synced. It is
 	// guarded by the commit lock.
 	provisional map[int]bool
+	// unsynced holds the other pages that the current change has written.
+	unsynced map[int][]byte
 
-	pages sync.RWMutex // locked while a page is written; guards seqs and resizing
-	seqs  []uint64     // sequence number of each page's newest valid copy
+	pages  sync.RWMutex // locked while a page is written; guards seqs and resizing
+	seqs   []uint64     // sequence number of each page's newest valid copy
+	hashes []uint64     // hash of each page's rows, which reveals a disk that returns an older version
 }
 
 // mark is a change to one region's table row.
@@ -53,7 +58,7 @@ func regions(size uint64, regionSize uint32) int {
 // newTable returns a table for a zero-filled file, or for an existing file that load will read.
 func newTable(file, data File, regions int, boot func() uint64) *table {
 	t := &table{file: file, data: data, boot: boot, regions: regions, provisional: map[int]bool{}}
-	t.seqs = make([]uint64, pageCount(regions))
+	t.seqs, t.hashes, t.unsynced = make([]uint64, pageCount(regions)), make([]uint64, pageCount(regions)), map[int][]byte{}
 	return t
 }
 
@@ -67,23 +72,43 @@ func (t *table) fileSize() int64 { return int64(pageCount(t.regions)) * pairSize
 func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	t.commit.Lock()
 	defer t.commit.Unlock()
-	return t.scan(0, math.MaxUint64, func(page int, state pairState, rows []row) bool {
-		t.seqs[page] = state.seq
+	for page := 0; page < len(t.seqs); page++ {
+		at, _, ok, err := t.file.NextData(int64(page) * pairSize)
+		if err != nil {
+			return 0, fmt.Errorf("seek to layer table page: %w", err)
+		}
+		if page = int(at / pairSize); !ok || page >= len(t.seqs) {
+			break
+		}
+		rows, state, err := t.readPage(page, math.MaxUint64)
+		if err != nil {
+			return 0, err
+		}
+		damaged += state.damaged
+		t.seqs[page], t.hashes[page] = state.seq, hashRows(rows)
 		if state.provisional {
 			t.provisional[page] = true
 		}
 		t.each(page, rows, func(region int, r row) bool { found(region, r); return true })
-		return true
-	})
+	}
+	return damaged, nil
 }
 
 // rows calls the callback with each region's row, starting at the given region, until the callback
 // returns false. It skips table pages that have never been written.
 func (t *table) rows(first int, found func(region int, r row) bool) error {
-	_, err := t.scan(first/rowsPerPage, 0, func(page int, _ pairState, rows []row) bool {
-		return t.each(page, rows, func(region int, r row) bool { return region < first || found(region, r) })
-	})
-	return err
+	t.pages.RLock()
+	defer t.pages.RUnlock()
+	for page := first / rowsPerPage; page < len(t.seqs); page++ {
+		if t.seqs[page] == 0 && t.hashes[page] == 0 {
+			continue
+		}
+		rows, err := t.page(page)
+		if err != nil || !t.each(page, rows, func(region int, r row) bool { return region < first || found(region, r) }) {
+			return err
+		}
+	}
+	return nil
 }
 
 func (t *table) each(page int, rows []row, found func(region int, r row) bool) bool {
@@ -95,34 +120,18 @@ func (t *table) each(page int, rows []row, found func(region int, r row) bool) b
 	return true
 }
 
-// scan calls the callback for each table page that has ever been written, starting at the given
-// page. It ignores any on-disk copy of a page whose sequence number is greater than the upTo
-// argument. If that argument is 0, the limit for each page is the page's sequence number in t.seqs.
-func (t *table) scan(first int, upTo uint64, found func(page int, state pairState, rows []row) bool) (damaged int, err error) {
-	t.pages.RLock()
-	defer t.pages.RUnlock()
-	for page := first; page < len(t.seqs); page++ {
-		at, _, ok, err := t.file.NextData(int64(page) * pairSize)
-		if err != nil {
-			return 0, fmt.Errorf("seek to layer table page: %w", err)
-		}
-		if page = int(at / pairSize); !ok || page >= len(t.seqs) {
-			break
-		}
-		rows, state, err := t.page(page, cmp.Or(upTo, t.seqs[page]))
-		if err != nil {
-			return 0, err
-		}
-		damaged += state.damaged
-		if !found(page, state, rows) {
-			break
-		}
+// page returns the rows of a table page. It fails unless they are the rows that were last written.
+func (t *table) page(page int) ([]row, error) {
+	rows, state, err := t.readPage(page, t.seqs[page])
+	tolerable := t.stampsOnly && state.damaged > 0
+	if err == nil && hashRows(rows) != t.hashes[page] && !tolerable {
+		return nil, fmt.Errorf("layer table page %d is corrupt", page)
 	}
-	return damaged, nil
+	return rows, err
 }
 
-// page reads and decodes a table page, ignoring any copy whose sequence number is above upTo.
-func (t *table) page(page int, upTo uint64) (rows []row, state pairState, err error) {
+// readPage reads and decodes a table page, ignoring any copy whose sequence number is above upTo.
+func (t *table) readPage(page int, upTo uint64) (rows []row, state pairState, err error) {
 	pair := make([]byte, pairSize)
 	if _, err := t.file.ReadAt(pair, int64(page)*pairSize); err != nil {
 		return nil, state, fmt.Errorf("read layer table page %d: %w", page, err)
@@ -141,16 +150,6 @@ func (t *table) holdsNothing() (bool, error) {
 	return nothing, err
 }
 
-// holds reports whether the layer holds any block of a region.
-func (t *table) holds(region int) (bool, error) {
-	held := false
-	err := t.rows(region, func(r int, row row) bool {
-		held = r == region && row.held != 0
-		return false
-	})
-	return held, err
-}
-
 // stamps returns a function that reads region stamps, caching one page to speed up sequential
 // access. It may miss concurrent changes.
 func (t *table) stamps() func(region int) (uint64, error) {
@@ -162,7 +161,7 @@ func (t *table) stamps() func(region int) (uint64, error) {
 			t.pages.RLock()
 			defer t.pages.RUnlock()
 			var err error
-			if rows, _, err = t.page(page, t.seqs[page]); err != nil {
+			if rows, err = t.page(page); err != nil {
 				return 0, err
 			}
 			at = page
@@ -193,7 +192,7 @@ func (t *table) apply(marks []mark) error {
 		return err
 	}
 	if !t.hooks.LazyStamps {
-		t.err = syncFile(t.file, "table")
+		t.err = t.sync()
 	}
 	return t.err
 }
@@ -227,7 +226,7 @@ func (t *table) settlePages() error {
 		return err
 	}
 	for _, page := range slices.Sorted(maps.Keys(t.provisional)) {
-		rows, _, err := t.page(page, t.seqs[page])
+		rows, err := t.page(page)
 		if err != nil {
 			return err
 		}
@@ -235,7 +234,38 @@ func (t *table) settlePages() error {
 			return err
 		}
 	}
-	return syncFile(t.file, "table")
+	return t.sync()
+}
+
+// sync makes the written pages durable, and then overwrites their older copies too. Otherwise, a write that the disk has
+// lost would silently bring back the older rows.
+func (t *table) sync() error {
+	defer clear(t.unsynced)
+	if err := syncFile(t.file, "table"); err != nil {
+		return err
+	}
+	t.pages.Lock()
+	defer t.pages.Unlock()
+	for _, page := range slices.Sorted(maps.Keys(t.unsynced)) {
+		if _, err := t.file.WriteAt(t.unsynced[page], copyOffset(page, t.seqs[page]+1)); err != nil && !IsFull(err) {
+			return fmt.Errorf("duplicate layer table page %d: %w", page, err)
+		}
+	}
+	return nil
+}
+
+func copyOffset(page int, seq uint64) int64 { return int64(page)*pairSize + int64(seq%2)*BlockSize }
+
+// writes returns the sum of the pages' sequence numbers.
+func (t *table) writes(withProvisional bool) (sum uint64) {
+	t.commit.Lock()
+	defer t.commit.Unlock()
+	for page, seq := range t.seqs {
+		if withProvisional || !t.provisional[page] {
+			sum += seq
+		}
+	}
+	return sum
 }
 
 func (t *table) syncContent() error {
@@ -264,7 +294,7 @@ func (t *table) write(marks []mark, boot uint64) error {
 			}
 		}
 		if boot == 0 {
-			t.err = syncFile(t.file, "table")
+			t.err = t.sync()
 		}
 		return cmp.Or(t.err, err)
 	}
@@ -277,7 +307,7 @@ func (t *table) write(marks []mark, boot uint64) error {
 func (t *table) writePages(marks []mark, boot uint64) (done []pageUndo, err error) {
 	for len(marks) > 0 {
 		page := marks[0].region / rowsPerPage
-		rows, _, err := t.page(page, t.seqs[page])
+		rows, err := t.page(page)
 		if err != nil {
 			return done, err
 		}
@@ -315,13 +345,14 @@ func (t *table) writePage(page int, rows []row, seq sequence) error {
 	defer t.pages.Unlock()
 	b := make([]byte, BlockSize)
 	marshalPage(b, page, seq, rows)
-	n, err := t.file.WriteAt(b, int64(page)*pairSize+int64(seq.number%2)*BlockSize)
+	n, err := t.file.WriteAt(b, copyOffset(page, seq.number))
 	if n > 0 {
-		t.seqs[page] = seq.number
+		t.seqs[page], t.hashes[page] = seq.number, hashRows(rows)
 		if seq.boot != 0 {
 			t.provisional[page] = true
 		} else {
 			delete(t.provisional, page)
+			t.unsynced[page] = b
 		}
 	}
 	if err != nil {
@@ -344,6 +375,7 @@ func (t *table) resize(regions int) error {
 	t.regions = regions
 	// t.seqs may already be long enough, if an earlier, larger resize failed on a full disk.
 	t.seqs = append(t.seqs, make([]uint64, max(0, pages-len(t.seqs)))...)
+	t.hashes = append(t.hashes, make([]uint64, len(t.seqs)-len(t.hashes))...)
 	return nil
 }
 

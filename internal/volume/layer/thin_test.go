@@ -41,7 +41,7 @@ func TestThinWrite(t *testing.T) {
 				sb.Base, sb.BaseSize = layer.BaseRef{Image: "image"}, size
 			}
 			must(layer.Create(layer.OS{}, dir, sb))
-			f, err := layer.Open(layer.OS{}, dir, "b", func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(layer.OS{}, base) })
+			f, err := layer.Open(layer.OS{}, dir, "b", func(layer.BaseRef) (layer.Base, error) { return layer.OpenImage(layer.OS{}, base, func() {}) })
 			must(err)
 			must(before(f))
 			p := scattered(size)
@@ -63,7 +63,7 @@ func TestThinWrite(t *testing.T) {
 }
 
 // When WriteThin writes only part of a page, it checks only that part for zeros.
-func TestThinWriteWithinPages(t *testing.T) {
+func TestThinWriteWipageSizes(t *testing.T) {
 	f := openNew(t, layer.OS{}, 1<<20)
 	must := orFatal(t)
 	want := bytes.Repeat([]byte("x"), 16<<10)

@@ -29,7 +29,7 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 	c, g := f.current(), f.geometry()
 	for _, l := range c.layers[:c.target] {
 		at := int64(0)
-		err := fileExtents(l.data, 0, g.size, func(n int64, hole bool) bool {
+		err := fileExtents(l.data.data, 0, g.size, func(n int64, hole bool) bool {
 			if !hole {
 				snapshots += c.shadowedBytes(g, l, span{at, at + n})
 			}

@@ -1,6 +1,7 @@
 package layer
 
 import (
+	"errors"
 	"fmt"
 	"sync"
 
@@ -140,8 +141,16 @@ func (v *View) Size() int64 {
 // overlap returns how many bytes of a range fall within the snapshot.
 func (v *View) overlap(off, n int64) int64 { return max(0, min(n, v.Size()-off)) }
 
-// ReadAt fills p. Offsets beyond the snapshot's size read as zeros.
+// ReadAt fills p. Offsets beyond the snapshot's size read as zeros. It returns volume.ErrDamaged instead of wrong data.
 func (v *View) ReadAt(p []byte, off int64) error {
+	err := v.read(p, off)
+	if errors.Is(err, volume.ErrDamaged) {
+		v.f.needsScrub.Store(true)
+	}
+	return err
+}
+
+func (v *View) read(p []byte, off int64) error {
 	n := v.overlap(off, int64(len(p)))
 	clear(p[n:])
 	return v.withSlots(off, n, func(c *chain, slot func(int64) uint8) error {
@@ -229,13 +238,10 @@ func (f *Files) LastView(id uint32) (*View, error) {
 }
 
 // Revert restores a range from a snapshot, with zeros beyond the snapshot's size. Blocks not
-// written since the snapshot are left alone. If the snapshot is damaged, Revert changes nothing and
-// returns volume.ErrDamaged.
+// written since the snapshot are left alone. A sector that is damaged in the snapshot
+// becomes damaged in the volume.
 func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
 	differs, err := f.divergedSpans(v, off, n)
-	if err == nil && len(differs) > 0 {
-		err = f.verifyBeforeRevert(v, off, n)
-	}
 	if err != nil {
 		return err
 	}
@@ -245,15 +251,6 @@ func (f *Files) Revert(v *View, off, n int64, generation uint64) error {
 		}
 	}
 	return nil
-}
-
-// verifyBeforeRevert returns volume.ErrDamaged if the snapshot's range does not match its
-// checksums.
-func (f *Files) verifyBeforeRevert(v *View, off, n int64) error {
-	if off%f.geometry().region != 0 {
-		return nil // a partial region has no checksum
-	}
-	return v.ReadVerified(make([]byte, v.overlap(off, n)), off)
 }
 
 // divergedSpans returns the parts of a range in which the live volume and the snapshot read from
@@ -303,7 +300,7 @@ func (f *Files) revert(v *View, s span, generation uint64) error {
 		}
 		for at := e.from; at < e.to; at += int64(len(buf)) {
 			p := buf[:min(int64(len(buf)), e.to-at)]
-			if err := v.ReadAt(p, at); err != nil {
+			if err := f.readToCopy(v.read, p, at); err != nil {
 				return err
 			}
 			if err := f.Write(p, at, generation); err != nil {

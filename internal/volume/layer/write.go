@@ -32,10 +32,12 @@ func (f *Files) WriteThin(p []byte, off int64, generation uint64) error {
 
 func (f *Files) execute(r *request) error {
 	r.recent = f.recordWrite(r)
-	if r.n > 0 && f.committed(r.off, r.n, r.stamp) {
-		return f.inPlace(r.span(), r.p, r.thin)
-	}
-	return f.change(r)
+	return f.tracked(r.stamp, func() error {
+		if r.n > 0 && f.committed(r.off, r.n, r.stamp) {
+			return f.inPlace(r.span(), r.p, r.thin)
+		}
+		return f.change(r)
+	})
 }
 
 // Zero is like Write with zeros, and frees the range's space.
@@ -45,7 +47,8 @@ func (f *Files) Zero(off, n int64, generation uint64) error {
 		step = zeroStep
 	}
 	for at := off; at < off+n; at += step {
-		if err := f.change(&request{off: at, n: min(step, off+n-at), stamp: generation}); err != nil {
+		r := &request{off: at, n: min(step, off+n-at), stamp: generation}
+		if err := f.tracked(generation, func() error { return f.change(r) }); err != nil {
 			return err
 		}
 	}
@@ -60,11 +63,7 @@ func (f *Files) change(r *request) error {
 		return fmt.Errorf("replica %s: prepare write of %d bytes at %d: %w", f.dir, r.n, r.off, err)
 	}
 	for _, s := range r.rest {
-		var p []byte
-		if r.p != nil {
-			p = r.p[s.from-r.off : s.to-r.off]
-		}
-		if err := f.inPlace(s, p, r.thin); err != nil {
+		if err := f.inPlace(s, s.in(r.p, r.off), r.thin); err != nil {
 			return err
 		}
 	}
@@ -75,7 +74,7 @@ func (f *Files) change(r *request) error {
 func (f *Files) inPlace(s span, p []byte, thin bool) error {
 	c := f.chain.Load()
 	if c.where == nil {
-		return put(c.top().data, s, p, thin)
+		return c.top().data.put(s, p, thin)
 	}
 	g := f.geometry()
 	f.maps.RLock()
@@ -87,10 +86,7 @@ func (f *Files) inPlace(s span, p []byte, thin bool) error {
 	}
 	c = f.chain.Load()
 	return c.runs(g, s.from, s.len(), c.slot, func(run span, slot uint8) (bool, error) {
-		if p == nil {
-			return true, put(c.bySlot[slot].data, run, nil, thin)
-		}
-		return true, put(c.bySlot[slot].data, run, p[run.from-s.from:run.to-s.from], thin)
+		return true, c.bySlot[slot].data.put(run, run.in(p, s.from), thin)
 	})
 }
 
@@ -115,9 +111,9 @@ func put(file File, s span, p []byte, thin bool) error {
 	return err
 }
 
-// thinPage is the hole granularity of a thin write in bytes. It matches the file system's
+// pageSize is the granularity of holes and of checksums in bytes. It matches the file system's
 // allocation unit.
-const thinPage = 4096
+const pageSize = 4096
 
 // putThin writes p to a file and punches holes for its all-zero pages.
 func putThin(file File, off int64, p []byte) error {
@@ -149,7 +145,7 @@ func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error 
 	for at := int64(0); at < size; {
 		begin, zero := at, false
 		for first := true; at < size; first = false {
-			next := min(size, at+thinPage-(off+at)%thinPage)
+			next := min(size, at+pageSize-(off+at)%pageSize)
 			is := isZero(p[at:next])
 			if first {
 				zero = is
@@ -166,7 +162,7 @@ func pages(off int64, p []byte, found func(at, n int64, zero bool) error) error 
 	return nil
 }
 
-var zeroPage [thinPage]byte
+var zeroPage [pageSize]byte
 
 // isZero reports whether p, which is at most one page long, is all zeros.
 func isZero(p []byte) bool { return bytes.Equal(p, zeroPage[:len(p)]) }
@@ -175,7 +171,15 @@ func isZero(p []byte) bool { return bytes.Equal(p, zeroPage[:len(p)]) }
 // or a wait for compaction. The range must not be empty.
 func (f *Files) Ready(off, n int64, generation uint64) bool {
 	m := f.moving.Load()
-	return f.committed(off, n, generation) && (m == nil || !m.touches(f.geometry(), span{off, off + n}))
+	return generation >= f.sums.oldest.Load() && f.committed(off, n, generation) &&
+		(m == nil || !m.touches(f.geometry(), span{off, off + n}))
+}
+
+// SumsCached reports whether an in-place write to the range is likely to find its checksums in the page cache.
+func (f *Files) SumsCached(off, n int64) bool {
+	c := f.chain.Load()
+	file := c.layers[c.target].data
+	return file.settled.has(file.stripeOf(off)) || file.cachedSums(span{off, off + n}) != nil
 }
 
 // committed reports whether the range can be written in place: its regions are stamped with the
@@ -317,6 +321,11 @@ func (f *Files) commitBatch(requests []*request) error {
 			return err
 		}
 	}
+	if requests[0].copyOnly { // These blocks get no stamps, so their checksums would not be recomputed.
+		if err := b.into.data.syncSums(); err != nil {
+			return err
+		}
+	}
 	if err := b.write(); err != nil {
 		return err
 	}
@@ -415,11 +424,7 @@ func (b *batch) bringUp(r *request) error {
 		return err
 	}
 	for _, s := range own {
-		var p []byte
-		if r.p != nil {
-			p = r.p[s.from-r.off : s.to-r.off]
-		}
-		if err := put(b.into.data, s, p, r.thin); err != nil {
+		if err := b.into.data.put(s, s.in(r.p, r.off), r.thin); err != nil {
 			return fmt.Errorf("write %d bytes at %d: %w", s.len(), s.from, err)
 		}
 	}

@@ -151,7 +151,7 @@ func distrust(r *argonv1.Replica, reason string, now time.Time) {
 // skipGenerations advances the volume's generation past every generation that primaries may have
 // used up to and including the given sealed epoch. The skip is needed when the catalog was restored
 // from a backup that predates that epoch. Without the skip, a new write could leave a region's
-// stamp unchanged, and the region's stale checksum would be treated as valid.
+// stamp unchanged.
 //
 // The calculation assumes that fewer than 2^32 generations pass between two skips, and that the
 // epoch increases after every skip.

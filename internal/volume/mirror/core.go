@@ -80,8 +80,7 @@ const (
 	BreakSourceOnly                             // resync only the source's changes
 	BreakSnapshotUnlocked                       // take snapshots while writes are in flight
 	BreakSnapshotUnflushed                      // mark a snapshot ready before it is flushed
-	BreakCopyUnverified                         // copy data that does not match its recorded checksum
-	BreakSumUnflushed                           // record checksums of unflushed data
+	BreakRepairStale                            // D1: repair a replica with the data of an out-of-sync one
 	BreakFlushSkipped                           // I1: acknowledge every flush without sending it
 	BreakFlushCoversAll                         // I1: assume that a flush covers in-flight writes
 	BreakJoinUnpromised                         // I10: let a replica join the set during a promise that it has not made
@@ -151,6 +150,8 @@ type Core struct {
 	rollback rollback
 	grow     resizeState
 	scrub    scrubState
+	healer   healer
+	marker   *wire.Marker
 	facts    []fact // not yet recorded in the catalog
 	// lastRequest is the time of the last client request, or 0 if there was none.
 	lastRequest time.Duration
@@ -186,7 +187,8 @@ func (c *Core) Counters() Counters { return c.counters }
 // Take.
 func NewCore(cfg Config, v *catalogv1.Volume) *Core {
 	c := &Core{cfg: cfg, ops: map[uint64]*op{}, set: inSyncMembers(v), volume: v, noted: map[string]bool{}}
-	c.flushing.plain = 1
+	c.flushing.plain, c.marker = 1, wire.NewMarker(v.GetMeta().GetId())
+	c.recheckAll()
 	c.clock = clock{generation: cfg.Generation, recorded: cfg.EqualBefore, equalBefore: cfg.EqualBefore}
 	for _, r := range v.GetReplicas() {
 		c.addPeer(r)
@@ -249,6 +251,7 @@ func (c *Core) event(now time.Duration, step func()) []Effect {
 		c.tryResync()
 		c.tryTake()
 		c.tryGrow()
+		c.tryHeal()
 		c.tryScrub()
 		c.tryRoll()
 		c.tryPropose()
@@ -293,7 +296,7 @@ func (c *Core) Tick(now time.Duration) []Effect {
 func (c *Core) Idle() bool {
 	return c.phase == serving && len(c.inflight)+len(c.blocked) == 0 && c.proposed == nil && c.clock.rollingTo == 0 &&
 		!slices.ContainsFunc(c.peers, func(p *peer) bool { return p.role != member || !p.healthy() || p.outstanding > 0 }) &&
-		c.scrub.number == 0 && c.dueSnapshot() == nil && !c.rollback.due(c.volume)
+		len(c.healer.queue) == 0 && c.scrub.number == 0 && c.dueSnapshot() == nil && !c.rollback.due(c.volume)
 }
 
 // SetRollEvery changes Config.RollEvery.

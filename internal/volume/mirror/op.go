@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -46,6 +45,8 @@ const (
 	everyone
 	// targetOnly selects only the replica that is being resynced.
 	targetOnly
+	// damagedMembers selects the members that are in op.damaged.
+	damagedMembers
 )
 
 // op is one in-flight operation.
@@ -69,19 +70,21 @@ type op struct {
 	info       wire.Info // response to BeginSync
 
 	// The following fields are bit masks with one bit per replica (peer).
-	pending uint32 // peers that have yet to complete the operation
-	held    uint32 // peers that received it in their current session and may access its buffer
-	full    uint32 // peers that are out of space; retried at retryAt
-	damaged uint32 // members whose copy of the range is damaged
-	retryAt time.Duration
+	pending   uint32 // peers that have yet to complete the operation
+	held      uint32 // peers that received it in their current session and may access its buffer
+	full      uint32 // peers that are out of space; retried at retryAt
+	damaged   uint32 // members whose copy of the range is damaged
+	succeeded uint32 // peers that have completed it without an error
+	retryAt   time.Duration
 	// started is when the operation started. first is when the first in-sync replica responded, or
 	// 0 if none has.
 	started, first time.Duration
 	reader         *peer // replica serving the read; nil if none is available
 	target         *peer // resync target
 	run            int   // which of the target's resync attempts this belongs to
-	// optional makes a read fail instead of waiting if no replica can serve it.
-	optional bool
+	// salvaging is set while the operation keeps its lock for other operations that it has started; see heal.go.
+	salvaging  bool
+	ifRecorded bool // see wire.IfRecorded
 	// The missing field is true if some replica lacks the snapshot that the operation refers to.
 	missing bool
 	err     error
@@ -126,6 +129,10 @@ func (c *Core) Submit(now time.Duration, r *volume.Request) []Effect {
 				Complete: r, Err: fmt.Errorf("%s of %d bytes at %d in a volume of %d bytes: %w",
 					r.Op, r.Len, r.Off, c.cfg.Size, volume.ErrRange),
 			})
+			return
+		}
+		if r.Op == volume.OpWrite && len(c.marker.Find(r.Data, r.Off)) > 0 {
+			c.emit(Effect{Complete: r, Err: fmt.Errorf("write at %d: the data contains the marker for lost sectors", r.Off)})
 			return
 		}
 		c.lastRequest = c.now
@@ -258,6 +265,8 @@ func (c *Core) mask(o *op) uint32 {
 		return c.requiredMask() | c.roleMask(syncing) | c.roleMask(catching)
 	case targetOnly:
 		return o.target.bit
+	case damagedMembers:
+		return c.requiredMask() & o.damaged
 	}
 	return 0
 }
@@ -273,8 +282,10 @@ func (c *Core) send(o *op, p *peer) {
 	switch {
 	case o.verb == wire.BeginSync:
 		e.Base = o.target.copy.startBase()
-	case o.verb == wire.ReadVerified && o.target != nil && c.breaks(BreakCopyUnverified):
-		e.Verb = wire.Read
+	case o.verb == wire.Salvage:
+		e.Base = wire.WithMarkers
+	case o.ifRecorded && !c.breaks(BreakRepairStale):
+		e.Base = wire.IfRecorded
 	}
 	if o.each != nil {
 		e.Data = o.each[p.id]
@@ -304,13 +315,10 @@ func (c *Core) assignReader(o *op) {
 	switch {
 	case o.reader != nil:
 		c.send(o, o.reader)
-	case o.optional:
-		o.err = errNoReader
-		c.finish(o)
+	case o.damaged != 0:
+		c.readAround(o)
 	}
 }
-
-var errNoReader = errors.New("no reachable replica has the data")
 
 // finish ends an operation that no longer waits for any replica.
 func (c *Core) finish(o *op) {
@@ -336,7 +344,7 @@ func (c *Core) settle(o *op) {
 			return
 		}
 	}
-	if o.held != 0 || c.ops[o.id] == nil {
+	if o.held != 0 || o.salvaging || c.ops[o.id] == nil {
 		return
 	}
 	c.completeRequest(o)
@@ -344,6 +352,9 @@ func (c *Core) settle(o *op) {
 	c.inflight = slices.DeleteFunc(c.inflight, func(x *op) bool { return x == o })
 	if o.full != 0 && !c.anyFull() {
 		delete(c.noted, "volume-full")
+	}
+	if o.changes() || o.req != nil && o.err == nil {
+		c.recheck(0, o.off, o.len)
 	}
 	if o.then != nil {
 		o.then(o)
@@ -370,7 +381,7 @@ func (c *Core) completeRequest(o *op) {
 func (c *Core) settleAll() {
 	for _, o := range slices.Clone(c.inflight) {
 		switch {
-		case c.ops[o.id] == nil:
+		case c.ops[o.id] == nil, o.salvaging:
 		case o.to == oneMember && o.target != nil && !o.current():
 			c.finish(o)
 		case o.to == oneMember:

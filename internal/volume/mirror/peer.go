@@ -95,7 +95,7 @@ func (c *Core) addPeer(r *argonv1.Replica) *peer {
 		used |= p.bit
 	}
 	for _, o := range c.inflight {
-		used |= o.pending | o.held
+		used |= o.pending | o.held | o.succeeded | o.damaged
 	}
 	p := &peer{
 		id:        r.GetId(),
@@ -238,7 +238,7 @@ func (c *Core) PeerUp(now time.Duration, id uint32, session uint64, info wire.In
 		}
 		c.sendPending(p)
 		for _, o := range slices.Clone(c.inflight) {
-			if o.to == oneMember && o.reader == nil && o.held == 0 {
+			if o.to == oneMember && o.reader == nil && o.held == 0 && !o.salvaging {
 				c.assignReader(o)
 			}
 		}

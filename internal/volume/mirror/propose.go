@@ -131,6 +131,7 @@ func (c *Core) adoptSet() {
 		case in && p.role == joining:
 			p.role, p.copy = member, nil
 			c.counters.Entered++
+			c.recheckAll()
 			delete(c.noted, "resync-started"+fmt.Sprint(p.id))
 			delete(c.noted, "resync-failed"+fmt.Sprint(p.id))
 			c.notify(argonv1.Severity_SEVERITY_INFO, "replica-in-sync", "replica %d is in sync", p.id)

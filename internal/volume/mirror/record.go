@@ -138,10 +138,9 @@ func anyRemains(v *catalogv1.Volume, members []Member) bool {
 	})
 }
 
-// fact is one event in a scrub, or in the resync of an out-of-sync replica.
+// fact is one event in the healing of a region, or in the resync of an out-of-sync replica.
 type fact struct {
-	// repairing is set if a scrub is about to repair a region.
-	repairing bool
+	found *finding
 	// The emptied field is the ID of a replica that has lost all of its data and snapshots.
 	emptied uint32
 	// reached is the ID of a replica that now has a complete, flushed copy of the snapshot whose ID
@@ -185,15 +184,12 @@ func applyUpdates(v *catalogv1.Volume, p Proposal, now time.Time) {
 		done := proto.CloneOf(s)
 		done.Requested, done.FinishedAt = max(v.GetScrub().GetRequested(), s.GetFinished()), timestamppb.New(now)
 		v.Scrub = done
-		if done.GetRepaired() > 0 { // A backup may have read the corrupt data, which the next one must not inherit.
-			v.HistoryId = v.GetGeneration()
-		}
 	}
 }
 
 func applyFact(v *catalogv1.Volume, f fact) {
-	if f.repairing { // The scrub may be interrupted before it records its result.
-		v.HistoryId = v.GetGeneration()
+	if f.found != nil {
+		v.DamagedRanges = f.found.appliedTo(v)
 	}
 	if r := outOfSyncReplica(v, f.emptied); r != nil {
 		r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = 0, 0, 0, false

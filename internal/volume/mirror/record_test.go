@@ -195,11 +195,6 @@ func TestApplyUpdates(t *testing.T) {
 	if v.DesiredSizeBytes != 0 || v.RollbackTo != 0 || v.Scrub.Finished != 2 || v.Scrub.Regions != 3 {
 		t.Errorf("after finishing all desired changes: %v", v)
 	}
-	unrepaired := v.HistoryId
-	apply(Proposal{Generation: 20, Scrubbed: &argonv1.Scrub{Finished: 3, Repaired: 1}})
-	if unrepaired != 0 || v.HistoryId == 0 {
-		t.Errorf("history ID is %d before a repair and %d after it, want it changed only by the repair", unrepaired, v.HistoryId)
-	}
 	// Replica 3 left the in-sync set before snapshot 2 was taken, so promoting replica 3 loses that
 	// snapshot.
 	v.Snapshots[1].ReplicaIds = []uint32{1, 2}

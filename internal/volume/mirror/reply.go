@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -37,16 +36,15 @@ func (c *Core) Reply(now time.Duration, peerID uint32, session, id uint64, info 
 // readReply handles an in-sync replica's response to a read. If the read failed, readReply tries
 // another in-sync replica.
 func (c *Core) readReply(o *op, p *peer, err error) {
+	if err == nil && o.verb == wire.Read && !c.isLocal(p) && len(c.marker.Find(o.data, o.off)) > 0 {
+		err = volume.ErrDamaged // The replica runs an earlier version.
+	}
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
 	case out == wire.Damaged:
 		o.damaged |= p.bit
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "replica-damaged", fmt.Sprint(p.id, o.off),
-			"replica %d: %v; not copying from it: scrub the volume", p.id, err)
-		if c.assignReader(o); o.reader != nil {
-			return
-		}
-		o.err = err
+		c.assignReader(o)
+		return
 	case out == wire.NoSnapshot:
 		o.err = err
 	case c.otherHealthy(p):
@@ -55,6 +53,13 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 		return
 	default:
 		o.err = fmt.Errorf("read %d bytes at %d from the only in-sync replica: %w", o.len, o.off, err)
+	}
+	c.readDone(o)
+}
+
+func (c *Core) readDone(o *op) {
+	if o.damaged != 0 {
+		c.queueHeal(o.snapshot, volume.Range{Start: o.off, End: o.off + o.len})
 	}
 	if o.read == nil {
 		c.settle(o)
@@ -67,12 +72,16 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
 		o.pending &^= p.bit
+		o.succeeded |= p.bit
 		c.recordLatency(o, p)
 		if c.breaks(BreakAckBeforeAll) && o.changes() || c.breaks(BreakFlushBeforeAll) && o.req != nil && o.verb == wire.Flush {
 			c.completeRequest(o)
 		}
 	case o.pending&p.bit == 0:
 		// The operation no longer needs this peer.
+	case o.verb == wire.Salvage, o.verb == wire.Repair && out != wire.Broken:
+		// The replica may have the only good copy of other data, so it stays in the set.
+		o.pending, o.err = o.pending&^p.bit, err
 	case out == wire.NoSpace && !p.resyncing():
 		o.full |= p.bit
 		o.retryAt = c.now + c.cfg.RetryAfter
@@ -86,14 +95,6 @@ func (c *Core) changeReply(o *op, p *peer, err error) {
 		// The snapshot was deleted. The code that submitted the op learns that from the volume's
 		// record.
 		o.pending, o.missing = o.pending&^p.bit, true
-	case out == wire.Damaged && o.verb == wire.Revert && !c.otherHealthy(p):
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "rollback-damaged", fmt.Sprint(p.id, o.off),
-			"replica %d: %v; data at offset %d was not rolled back", p.id, err, o.off)
-		o.pending &^= p.bit
-	case out == wire.Damaged && o.verb == wire.Repair:
-		// The damaged data is in the image or snapshot that this volume was cloned from. It is
-		// repaired by a scrub of the volume that owns that base.
-		o.pending, o.err = o.pending&^p.bit, err
 	default:
 		c.markDiskFailed(p, "disk", err)
 		if c.breaks(BreakIgnoreFailure) {

@@ -318,14 +318,11 @@ func (c *Core) copyChunk(p *peer, off, n int64) {
 	cp := p.copy
 	cp.chunks++
 	setBit(cp.inFlight, off/c.cfg.Grain)
-	o := &op{verb: wire.ReadVerified, target: p, off: off, len: n, data: make([]byte, n), lock: exclusive, read: c.chunkRead}
-	if n < c.cfg.Grain {
-		o.verb = wire.Read // the last region is partial, and is longer on a replica that has already been resized
-	}
+	o := &op{verb: wire.Read, target: p, off: off, len: n, data: make([]byte, n), lock: exclusive, read: c.chunkRead}
 	if cp.view != nil {
 		// A snapshot is immutable and the target receives no writes, so no lock is needed. The
 		// chunk is stamped with the newest generation in the snapshot.
-		o.verb, o.snapshot, o.lock, o.generation = wire.ReadVerified, cp.view.GetId(), unlocked, cp.view.GetGeneration()-1
+		o.snapshot, o.lock, o.generation = cp.view.GetId(), unlocked, cp.view.GetGeneration()-1
 	}
 	startedAt := c.now
 	o.then = func(o *op) { c.chunkDone(o, startedAt) }

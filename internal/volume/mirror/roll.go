@@ -49,7 +49,7 @@ func (c *Core) tryRoll() {
 	switch {
 	case k.rollingTo != 0:
 		if k.flush == nil && (!c.changesUpTo(k.mark) || c.breaks(BreakRollUnfinished)) {
-			k.flush = &op{verb: wire.Flush, to: everyone, then: c.rollFlushed}
+			k.flush = &op{verb: wire.Flush, fua: true, to: everyone, then: c.rollFlushed}
 			k.reached = map[*peer]resyncCheckpoint{}
 			for _, p := range c.peers {
 				if f, ok := c.resyncProgress(p, k.rollingTo); ok {

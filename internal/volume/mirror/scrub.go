@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -12,10 +11,9 @@ import (
 
 // This file scrubs the in-sync replicas when the volume's record requests a scrub. The scrub works
 // in small batches. For each batch, the primary locks a few regions against writes, and each
-// replica sends its checksums of those regions. If the checksums differ, the good copy is on a
-// replica whose data still matches its previously recorded checksum. The other replicas are
-// repaired from that copy. If no copy can be shown to be good, nothing is changed and the operator
-// is notified.
+// replica verifies them and sends their hashes. A region that is damaged on any replica is healed
+// (heal.go). If replicas differ although each matches its own checksums, nothing is changed and the
+// operator is notified.
 //
 // The live volume is scrubbed first, and then its snapshots, newest first. In a snapshot, the scrub
 // skips the regions that are shared with content that it has already compared. Snapshots are
@@ -45,9 +43,8 @@ type scrubState struct {
 	compared        uint64
 	repaired        uint64
 	unresolvedCount uint64
+	lost            uint64
 	flushed         bool
-	// announced is set if damage in the batch at the cursor has been queued for the catalog.
-	announced bool
 }
 
 const (
@@ -66,15 +63,13 @@ func (c *Core) tryScrub() {
 	s := &c.scrub
 	if s.number == 0 && record.ScrubPending(c.volume) {
 		*s = scrubState{number: c.volume.GetScrub().GetRequested()}
+		c.recheckAll()
 	}
 	if c.volume.GetDesiredSizeBytes() > uint64(c.cfg.Size) {
 		return // The last region differs between replicas until all have been resized.
 	}
-	if s.number == 0 || s.busy || s.repairing > 0 || s.flushed || c.now < s.next || !c.setIsStable() ||
+	if s.number == 0 || s.busy || s.repairing > 0 || c.healer.busy || s.flushed || c.now < s.next || !c.setIsStable() ||
 		c.anyRole(syncing) || c.rollback.due(c.volume) {
-		return
-	}
-	if slices.ContainsFunc(c.facts, func(f fact) bool { return f.repairing }) {
 		return
 	}
 	s.busy = true
@@ -211,16 +206,10 @@ func (o *op) anyBits() []byte {
 	return list
 }
 
-// sumsOp returns an operation that asks all in-sync replicas for the checksums of a range. A
-// replica stores the checksums of flushed regions only. Otherwise, data that a power failure
-// reverted would later be reported as damaged.
+// sumsOp returns an operation that asks all in-sync replicas for the checksums of a range.
 func (c *Core) sumsOp(off, n int64, then func(*op)) *op {
 	o := &op{
 		verb: wire.Sums, to: members, lock: shared, off: off, len: n, each: map[uint32][]byte{}, then: then,
-		generation: max(c.clock.equalBefore, 1),
-	}
-	if c.breaks(BreakSumUnflushed) {
-		o.generation = c.clock.generation + 1
 	}
 	if v := c.scrub.view; v != nil {
 		o.snapshot, o.lock = v.GetId(), unlocked
@@ -239,30 +228,19 @@ func (c *Core) compareSums(o *op) {
 	if s.number == 0 {
 		return
 	}
-	regions := c.regionSums(o)
-	if !s.announced && slices.ContainsFunc(regions, isRepairable) {
-		// A backup may have read the damaged data, and a repair erases the evidence. Commit a new history ID
-		// first, and then compare the batch again.
-		s.announced = true
-		c.record(fact{repairing: true})
-		return
-	}
-	s.cursor, s.announced = o.off+o.len, false
-	for i, sums := range regions {
+	s.cursor = o.off + o.len
+	for i, sums := range c.regionSums(o) {
 		s.compared++
-		off := o.off + int64(i)*c.cfg.Grain
-		switch good, bad, v := verdict(sums); v {
-		case repairable:
-			c.repair(off, min(c.cfg.Grain, o.off+o.len-off), good, bad)
-		case scrubUnresolved:
-			c.noteUnresolved(off, s.view)
+		r := region{o.snapshot, o.off + int64(i)*c.cfg.Grain}
+		switch verdict(sums) {
+		case damaged:
+			c.repair(r)
+		case diverged:
+			s.unresolvedCount++
+			c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved",
+				"the replicas differ in %s, and none is known to be good: restore it from a snapshot or a backup", c.describe(r))
 		}
 	}
-}
-
-func isRepairable(sums map[uint32]wire.Sum) bool {
-	_, _, v := verdict(sums)
-	return v == repairable
 }
 
 // regionSums returns the checksums of each region in a batch, by replica ID.
@@ -285,122 +263,46 @@ func (c *Core) regionSums(o *op) (regions []map[uint32]wire.Sum) {
 	return regions
 }
 
-func (c *Core) noteUnresolved(off int64, view *argonv1.Snapshot) {
-	c.scrub.unresolvedCount++
-	if view == nil {
-		c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved",
-			"region at offset %d is damaged and no replica is known to be good: restore it from a snapshot or a backup", off)
-		return
-	}
-	c.notify(argonv1.Severity_SEVERITY_ERROR, "scrub-unresolved",
-		"region at offset %d of snapshot %s is damaged and no replica is known to be good: delete the snapshot, or do not rely on it",
-		off, view.GetName())
-}
-
 type scrubVerdict uint8
 
 const (
 	equal scrubVerdict = iota
-	repairable
-	scrubUnresolved
+	damaged
+	diverged
 )
 
-// verdict determines which replicas have the good copy of a region. A copy is good only if it
-// matches a previously recorded checksum. Agreement among a majority of the replicas is not
-// evidence.
-func verdict(sums map[uint32]wire.Sum) (good, bad []uint32, f scrubVerdict) {
-	var known, differs bool
-	var first, right [16]byte
-	for i, id := range sortedIDs(sums) {
-		s := sums[id]
-		if i == 0 {
-			first = s.Sum
+// verdict compares the replicas' hashes of a region. Agreement among a majority does not show which copy is good.
+func verdict(sums map[uint32]wire.Sum) scrubVerdict {
+	versions := map[[16]byte]bool{}
+	for _, s := range sums {
+		if s.State == wire.SumDiffers {
+			return damaged
 		}
-		differs = differs || s.Sum != first
-		if s.State != wire.SumSame {
-			continue
-		}
-		if known && s.Sum != right {
-			return nil, nil, scrubUnresolved // Both versions match a recorded checksum.
-		}
-		known, right = true, s.Sum
+		versions[s.Sum] = true
 	}
-	damaged := slices.ContainsFunc(sortedIDs(sums), func(id uint32) bool { return sums[id].State == wire.SumDiffers })
-	switch {
-	case !differs && (!damaged || len(sums) > 1):
-		return nil, nil, equal // If all replicas agree, trust their data even if one replica's recorded checksum differs.
-	case !known:
-		return nil, nil, scrubUnresolved
+	if len(versions) > 1 {
+		return diverged
 	}
-	for _, id := range sortedIDs(sums) {
-		if sums[id].Sum == right {
-			good = append(good, id)
-		} else {
-			bad = append(bad, id)
-		}
-	}
-	return good, bad, repairable
+	return equal
 }
 
-func sortedIDs(sums map[uint32]wire.Sum) []uint32 {
-	var ids []uint32
-	for id := range sums {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return ids
-}
-
-// repair copies a region from a good replica to the bad ones. The region is locked from the read to
-// the write, unless it belongs to a snapshot. A client write to the region before the lock is taken
-// is harmless, because the good replica stays good.
-func (c *Core) repair(off, n int64, good, bad []uint32) {
-	view := c.scrub.view
-	o := &op{verb: wire.ReadVerified, lock: exclusive, off: off, len: n, data: make([]byte, n), optional: true}
-	if view != nil {
-		o.snapshot, o.lock = view.GetId(), unlocked
-	}
-	for _, p := range c.peers {
-		if !slices.Contains(good, p.id) {
-			o.damaged |= p.bit // This excludes the replica from the read.
-		}
-	}
-	o.read = func(o *op) { c.repairRead(o, bad, view) }
-	c.scrub.repairing++
-	c.record(fact{repairing: true}) // Another backup may have started since the damage was announced.
-	o.then = func(o *op) {
-		c.scrub.repairing--
+// repair heals a region, and counts the outcome.
+func (c *Core) repair(r region) {
+	s := &c.scrub
+	s.repairing++
+	c.heal(r, func(f *finding) {
+		s.repairing--
 		switch {
-		case o.err == nil && !o.missing:
-			c.scrub.repaired++
-		case o.verb == wire.Repair && !o.missing:
-			c.noteUnresolved(off, view)
+		case r.snapshot != 0 && c.snapshotRecord(r.snapshot) == nil:
+		case f == nil:
+			s.unresolvedCount++
+		case len(f.lost) > 0:
+			s.unresolvedCount++
+			s.lost++
+		default:
+			s.repaired++
 		}
-	}
-	c.submit(o)
-}
-
-func (c *Core) repairRead(o *op, bad []uint32, view *argonv1.Snapshot) {
-	if o.err != nil {
-		c.finish(o)
-		return
-	}
-	where := fmt.Sprint(o.off)
-	o.verb, o.to, o.generation, o.pending = wire.WriteThin, members, c.clock.generation, 0
-	if view == nil {
-		c.clock.used = true
-	} else {
-		o.verb, where = wire.Repair, fmt.Sprintf("%d of snapshot %s", o.off, view.GetName())
-	}
-	for _, p := range c.peers {
-		if slices.Contains(bad, p.id) && (p.role == member || p.role == leaving) {
-			o.pending |= p.bit
-			c.notify(argonv1.Severity_SEVERITY_WARNING, "replica-repaired",
-				"replica %d was damaged at offset %s; repairing it from a good replica", p.id, where)
-			c.send(o, p)
-		}
-	}
-	c.settle(o)
+	})
 }
 
 // scrubRecorded finishes a scrub after its result has been committed.
@@ -419,5 +321,5 @@ func (s *scrubState) outcome() *argonv1.Scrub {
 	if !s.flushed {
 		return nil
 	}
-	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unresolved: s.unresolvedCount}
+	return &argonv1.Scrub{Finished: s.number, Regions: s.compared, Repaired: s.repaired, Unresolved: s.unresolvedCount, Lost: s.lost}
 }

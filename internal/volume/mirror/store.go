@@ -99,7 +99,9 @@ func (s *Store) Inspect(volumeID string, replicaID uint32) (volume.ReplicaInfo, 
 	if err != nil {
 		return volume.ReplicaInfo{}, err
 	}
-	in := volume.ReplicaInfo{Based: r.Based(), Compactable: r.Compactable(), Pinned: r.Pinned()}
+	in := volume.ReplicaInfo{
+		Based: r.Based(), Compactable: r.Compactable(), Pinned: r.Pinned(), Unverified: r.Unverified(), NeedsScrub: r.NeedsScrub(),
+	}
 	for _, s := range r.Snapshots() {
 		in.Snapshots = append(in.Snapshots, s.ID)
 	}
@@ -122,6 +124,15 @@ func (s *Store) Compact(ctx context.Context, volumeID string, replicaID uint32) 
 		return false, err
 	}
 	return r.Compact(ctx)
+}
+
+// Recompute implements volume.Layered.
+func (s *Store) Recompute(volumeID string, replicaID uint32) (more bool, err error) {
+	r, err := s.Replicas.Get(volumeID, replicaID)
+	if err != nil {
+		return false, err
+	}
+	return r.Recompute()
 }
 
 // Flatten implements volume.Layered.

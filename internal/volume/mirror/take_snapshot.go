@@ -175,7 +175,7 @@ func (c *Core) onSnapshotLayersCreated(*op) {
 		t.flushed = true
 		return
 	}
-	c.submit(&op{verb: wire.Flush, to: members, then: func(*op) { t.flushed = true }})
+	c.submit(&op{verb: wire.Flush, fua: true, to: members, then: func(*op) { t.flushed = true }})
 }
 
 // outcome returns the snapshot result to record, or nil if the snapshot has not finished.

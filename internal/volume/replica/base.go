@@ -2,6 +2,8 @@ package replica
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -13,7 +15,11 @@ func (s *Store) base(ref layer.BaseRef) (layer.Base, error) {
 		if s.opts.Images == nil {
 			return nil, fmt.Errorf("open image %s: no image store configured", ref.Image)
 		}
-		base, err := layer.OpenImage(s.opts.FS, s.opts.Images(ref.Image))
+		base, err := layer.OpenImage(s.opts.FS, s.opts.Images(ref.Image), func() {
+			if s.opts.OnImageMismatch != nil {
+				s.opts.OnImageMismatch(ref.Image)
+			}
+		})
 		if err != nil {
 			return nil, fmt.Errorf("open image %s: %w", ref.Image, err)
 		}
@@ -25,6 +31,20 @@ func (s *Store) base(ref layer.BaseRef) (layer.Base, error) {
 		}
 	}
 	return nil, fmt.Errorf("snapshot %d of volume %s: %w", ref.Snapshot, ref.Volume, volume.ErrNoSnapshot)
+}
+
+// ReopenImage makes the replicas that read from an image use its new files.
+func (s *Store) ReopenImage(id string) {
+	s.mu.Lock()
+	list := slices.Collect(maps.Values(s.replicas))
+	s.mu.Unlock()
+	for _, r := range list {
+		if r.files.Superblock().Base.Image == id {
+			r.maintenance.Lock()
+			r.files.ReopenBase()
+			r.maintenance.Unlock()
+		}
+	}
 }
 
 func closeBase(b layer.Base) error {

@@ -94,7 +94,7 @@ func TestConcurrentMaintenance(t *testing.T) {
 		before, after := make([]byte, stripedSize), make([]byte, stripedSize)
 		d.must(s.ReadSnapshot(id+1, before, 0))
 		var sums [stripedSize / stripedRegion]wire.Sum
-		d.must(s.SnapshotSums(id+1, 0, stripedSize, sums[:]))
+		d.must(s.Sums(id+1, 0, stripedSize, sums[:]))
 		if id > 0 {
 			d.must(r.Forget(id))
 		}
@@ -102,8 +102,8 @@ func TestConcurrentMaintenance(t *testing.T) {
 		if id == 6 {
 			d.untilDone(func() (bool, error) { return r.Flatten(t.Context()) })
 		}
-		d.must(s.Repair(id+1, before, 0)) // repairing undamaged data must change nothing
-		d.must(s.ReadSnapshotVerified(id+1, after, 0))
+		d.must(s.Repair(id+1, before, 0, false)) // repairing undamaged data must change nothing
+		d.must(s.ReadSnapshot(id+1, after, 0))
 		if !bytes.Equal(before, after) {
 			t.Errorf("snapshot %d has changed", id+1)
 		}

@@ -130,6 +130,13 @@ func (d *Disks) RemoveImage(id string, remove func() error) error {
 	return remove()
 }
 
+// ReopenImage calls Store.ReopenImage for each disk.
+func (d *Disks) ReopenImage(id string) {
+	for _, s := range d.all() {
+		s.ReopenImage(id)
+	}
+}
+
 // Close closes all stores.
 func (d *Disks) Close() (err error) {
 	for _, s := range d.all() {

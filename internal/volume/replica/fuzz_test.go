@@ -99,9 +99,9 @@ func FuzzFrames(f *testing.F) {
 		at(wire.Revert, regions, 0, 64, 4, 1), at(wire.Snapshot, 0, 0, 0, 5, 2)))
 	f.Add(join(at(wire.BeginSync, 0, 0, 0, 3, 0), at(wire.Resize, regions, 0, 200, 0, 0), at(wire.Zero, regions, 1, 90, 3, 0),
 		at(wire.Trim, 0x21, 1, 9, 4, 0), at(wire.EndSync, 0, 0, 0, 0, 0), at(wire.Changed, regions, 0, 128, 0, 0)))
-	f.Add(join(at(wire.Write, regions, 9, 9, 1, 1), at(wire.Sums, regions, 0, 128, 9, 0), at(wire.ReadVerified, regions, 0, 32, 0, 0), at(wire.Close, 0, 0, 0, 0, 0)))
+	f.Add(join(at(wire.Write, regions, 9, 9, 1, 1), at(wire.Sums, regions, 0, 128, 9, 0), at(wire.Salvage, regions, 0, 32, 0, 0), at(wire.Close, 0, 0, 0, 0, 0)))
 	f.Add(join(at(wire.Write, regions, 0, 4, 1, 7), at(wire.Snapshot, 0, 0, 0, 3, 1), at(wire.Write, 0x20, 3, 1, 3, 9), at(wire.Sums, regions, 0, 64, 0, 1),
-		at(wire.Repair, regions, 0, 32, 0, 1), at(wire.WriteThin, regions, 0, 32, 4, 0), at(wire.ReadVerified, regions, 0, 64, 0, 1), at(wire.Sums, regions, 0, 64, 0, 1)))
+		at(wire.Repair, regions, 0, 32, 0, 1), at(wire.WriteThin, regions, 0, 32, 4, 0), at(wire.Salvage, regions, 0, 64, 0, 1), at(wire.Sums, regions, 0, 64, 0, 1)))
 	f.Add([]byte{byte(wire.Read), 0, 0, 0, 0, 0, 255, 0, byte(wire.Changed), 0, 0, 0, 0, 0, 254, 0, byte(wire.Ping), 0, 0, 0, 0, 3, 252, 255})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) > 8*64 {

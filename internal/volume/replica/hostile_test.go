@@ -25,15 +25,15 @@ func TestPrimaryCannotChangeTheBaseOfAClone(t *testing.T) {
 		attack func(*disk, *replica.Session) error
 		want   error
 	}{
-		{"repair", func(_ *disk, s *replica.Session) error { return s.Repair(1, forged, 0) }, volume.ErrDamaged},
+		{"repair", func(_ *disk, s *replica.Session) error { return s.Repair(1, forged, 0, false) }, nil},
 		{"repair after a scrub", func(d *disk, s *replica.Session) error {
 			d.snapshotStates(s, 1)
-			return s.Repair(1, forged, 0)
-		}, volume.ErrDamaged},
+			return s.Repair(1, forged, 0, false)
+		}, nil},
 		{"repair of a later snapshot", func(d *disk, s *replica.Session) error {
 			d.must(s.Snapshot(2, 3))
-			return s.Repair(2, forged, 0)
-		}, volume.ErrDamaged},
+			return s.Repair(2, forged, 0, false)
+		}, nil},
 		{"a new snapshot with the same ID", func(d *disk, s *replica.Session) error {
 			d.write(s, 0, 'x', 2)
 			return s.Snapshot(1, 3)

@@ -22,8 +22,11 @@ func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 	case wire.Revert:
 		err = s.Revert(m.Snapshot, m.Off, m.Len, m.Generation)
 	case wire.Repair:
-		err = s.Repair(m.Snapshot, m.Data, m.Off)
+		err = s.Repair(m.Snapshot, m.Data, m.Off, m.Base == wire.IfRecorded)
 	case wire.Flush:
+		if m.FUA {
+			return info, s.do((*Replica).checkpoint)
+		}
 		err = s.Flush()
 	case wire.Prepare:
 		err = s.PrepareSnapshot()
@@ -45,15 +48,13 @@ func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 
 // read executes the verbs that fill the message's data.
 func (s *Session) read(m *wire.Message) error {
-	switch {
-	case m.Verb == wire.Read && m.Snapshot == 0:
+	switch reads := m.Verb == wire.Read || m.Verb == wire.Salvage && m.Base != wire.WithMarkers; {
+	case reads && m.Snapshot == 0:
 		return s.ReadAt(m.Data, m.Off)
-	case m.Verb == wire.Read:
+	case reads:
 		return s.ReadSnapshot(m.Snapshot, m.Data, m.Off)
-	case m.Verb == wire.ReadVerified && m.Snapshot == 0:
-		return s.ReadVerified(m.Data, m.Off)
-	case m.Verb == wire.ReadVerified:
-		return s.ReadSnapshotVerified(m.Snapshot, m.Data, m.Off)
+	case m.Verb == wire.Salvage:
+		return s.Salvage(m.Snapshot, m.Data, m.Off)
 	case m.Verb == wire.Changed && m.Snapshot == 0:
 		return s.Changed(m.Generation, m.Off, m.Len, s.grain(), m.Data)
 	case m.Verb == wire.Changed:
@@ -66,12 +67,7 @@ func (s *Session) read(m *wire.Message) error {
 
 func (s *Session) sums(m *wire.Message) (err error) {
 	sums := make([]wire.Sum, len(m.Data)/wire.SumSize)
-	if m.Snapshot == 0 {
-		err = s.Sums(m.Off, m.Len, m.Generation, sums)
-	} else {
-		err = s.SnapshotSums(m.Snapshot, m.Off, m.Len, sums)
-	}
-	if err == nil {
+	if err = s.Sums(m.Snapshot, m.Off, m.Len, sums); err == nil {
 		copy(m.Data, wire.AppendSums(nil, sums))
 	}
 	return err

@@ -292,7 +292,7 @@ func (s *Session) TryWriteAt(p []byte, off int64, generation uint64) (done bool,
 		if err := r.check(off, n); err != nil {
 			return err
 		}
-		if done = r.files.Ready(off, n, generation); !done {
+		if done = r.files.Ready(off, n, generation) && r.files.SumsCached(off, n); !done {
 			return nil
 		}
 		return r.write(p, off, generation, false)
@@ -506,7 +506,7 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 // EndSync flushes the replica and durably marks it as good.
 func (s *Session) EndSync() error {
 	return s.do(func(r *Replica) error {
-		if err := r.sync(); err != nil {
+		if err := r.checkpoint(); err != nil {
 			return err
 		}
 		return r.failOn(r.files.Update(func(sb *layer.Superblock) { sb.Health = wire.Good }))
@@ -528,7 +528,7 @@ func (s *Session) Close(clean bool) error {
 	if !clean || r.health(wire.Good) == wire.Failed {
 		return nil
 	}
-	if err := r.sync(); err != nil {
+	if err := r.checkpoint(); err != nil {
 		return err
 	}
 	return r.failOn(r.files.Update(func(sb *layer.Superblock) { sb.Clean = sb.Health == wire.Good }))

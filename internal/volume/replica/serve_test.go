@@ -71,11 +71,11 @@ func TestServeSnapshots(t *testing.T) {
 		t.Errorf("snapshot change bitmap = %x, want 00", got)
 	}
 	sums, err := wire.ParseSums(h.must(wire.Header{Verb: wire.Sums, Snapshot: 1, Len: region}, nil))
-	if err != nil || len(sums) != 1 || sums[0].State != wire.SumNew {
+	if err != nil || len(sums) != 1 || sums[0].State != wire.SumSame {
 		t.Errorf("%+v, %v", sums, err)
 	}
 	d.rot("00000000", 7)
-	verified := wire.Header{Verb: wire.ReadVerified, Snapshot: 1, Len: region}
+	verified := wire.Header{Verb: wire.Salvage, Snapshot: 1, Len: region}
 	if answer, text := h.roundTrip(verified, nil); answer.Status != wire.Damaged {
 		t.Errorf("verified read of a corrupt snapshot: status %d: %s", answer.Status, text)
 	}
@@ -94,17 +94,17 @@ func TestServeSnapshots(t *testing.T) {
 	}
 	h.must(wire.Header{Verb: wire.Resize, Len: 2 * region}, nil)
 	sums, err = wire.ParseSums(h.must(wire.Header{Verb: wire.Sums, Len: 2 * region, Generation: 9}, nil))
-	if err != nil || len(sums) != 2 || sums[0].State != wire.SumNew || sums[0].Sum == sums[1].Sum {
+	if err != nil || len(sums) != 2 || sums[0].State != wire.SumSame || sums[0].Sum == sums[1].Sum {
 		t.Errorf("%+v, %v", sums, err)
 	}
-	if got := h.must(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); !bytes.Equal(got[:512], sector) {
+	if got := h.must(wire.Header{Verb: wire.Read, Len: region}, nil); !bytes.Equal(got[:512], sector) {
 		t.Error("verified read returned wrong data")
 	}
 	f, err := d.fs.Open("/volumes/v/1/layer-00000001.data", false)
 	d.must(err)
 	_, err = f.WriteAt([]byte{1}, 0)
 	d.must(err)
-	if answer, text := h.roundTrip(wire.Header{Verb: wire.ReadVerified, Len: region}, nil); answer.Status != wire.Damaged {
+	if answer, text := h.roundTrip(wire.Header{Verb: wire.Read, Len: region}, nil); answer.Status != wire.Damaged {
 		t.Errorf("verified read of corrupt data: status %d: %s", answer.Status, text)
 	}
 	info, err := wire.ParseInfo(h.must(wire.Header{Verb: wire.BeginSync, Generation: 10, Len: 3 * region}, nil))

@@ -54,6 +54,10 @@ type Options struct {
 	InitialIncarnation func() uint64
 	// Failed is called when the disk returns an I/O error. It may be nil.
 	Failed func()
+	// OnMismatch is called for each page of a replica that is found to be damaged, and OnImageMismatch for each such page
+	// of an image. They may be nil, and must not block.
+	OnMismatch      func()
+	OnImageMismatch func(id string)
 	// Promises enables promises. If it is nil, Replica.Promise fails.
 	Promises *PromiseOptions
 	// Hooks disables invariants. It is for tests only.
@@ -79,14 +83,15 @@ type Hooks struct {
 	ForgetSettle     bool // a flush leaves table pages provisional
 	StampLater       bool // a stamp may be provisional where blocks are written in place
 	MoveUnsynced     bool // a block is removed from its layer before it is durable in the layer below
-	StaleSums        bool // a stored checksum is trusted although its region was written since
+	StaleSums        bool // checksums are trusted after a power failure although their region was written since
+	ForgetSums       bool // a checkpoint does not sync the checksums
 }
 
 func (h Hooks) layers() layer.Hooks {
 	return layer.Hooks{
 		LazyStamps: h.LazyStamp, HoldBeforeData: h.HoldBeforeData, ForgetCopyUp: h.ForgetCopyUp,
 		ForgetFrozen: h.ForgetFrozen, MoveUnsynced: h.MoveUnsynced, StaleSums: h.StaleSums,
-		ForgetSettle: h.ForgetSettle, StampLater: h.StampLater,
+		ForgetSettle: h.ForgetSettle, StampLater: h.StampLater, ForgetSums: h.ForgetSums,
 	}
 }
 
@@ -191,6 +196,7 @@ func (s *Store) open(dir string) (*Replica, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+	f.OnMismatch = s.opts.OnMismatch
 	f.SetHooks(s.opts.Hooks.layers())
 	r := &Replica{opts: s.opts, store: s, files: f, sealed: sb.SealedEpoch, promises: loadPromises(s.opts, sb)}
 	r.failed.Store(sb.Health == wire.Failed && !s.opts.Hooks.IgnoreFailure)

@@ -44,7 +44,7 @@ func TestResyncStaysThin(t *testing.T) {
 	must(err)
 	p := make([]byte, region)
 	for at := int64(0); at < size; at += region {
-		must(from.ReadVerified(p, at))
+		must(from.ReadAt(p, at))
 		must(to.WriteAt(p, at, 3, false))
 	}
 	must(to.EndSync())

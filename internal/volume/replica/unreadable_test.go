@@ -1,6 +1,7 @@
 package replica_test
 
 import (
+	"bytes"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
@@ -40,8 +41,8 @@ func (f badFile) ReadAt(p []byte, off int64) (int, error) {
 func TestUnreadableSector(t *testing.T) {
 	for name, read := range map[string]func(*replica.Session) error{
 		"read":          func(s *replica.Session) error { return s.ReadAt(make([]byte, 512), 0) },
-		"scrub":         func(s *replica.Session) error { return s.Sums(0, 1<<20, 1, make([]wire.Sum, 1)) },
-		"verified read": func(s *replica.Session) error { return s.ReadVerified(make([]byte, 1<<20), 0) },
+		"scrub":         func(s *replica.Session) error { return s.Sums(0, 0, 1<<20, make([]wire.Sum, 1)) },
+		"salvage":       func(s *replica.Session) error { return s.Salvage(0, make([]byte, 1<<20), 0) },
 		"snapshot read": func(s *replica.Session) error { return s.ReadSnapshot(1, make([]byte, 512), 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -52,7 +53,7 @@ func TestUnreadableSector(t *testing.T) {
 			_, err = d.store.Create(replica.CreateSpec{VolumeID: "v", ReplicaID: 1, Size: 1 << 20})
 			d.must(err)
 			s, _ := d.seal(1)
-			d.must(s.WriteAt(sector, 0, 1, false))
+			d.must(s.WriteAt(bytes.Repeat(sector, 8), 0, 1, false))
 			d.must(s.Snapshot(1, 2))
 			if err := read(s); !errors.Is(err, syscall.EIO) {
 				t.Errorf("got %v, want EIO", err)

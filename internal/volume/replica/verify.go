@@ -8,131 +8,87 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// Sums computes the checksum of each region in a range and stores the checksums in the "out" slice.
-// The range must consist of whole regions, except that the volume's last region may be short.
-//
-// Sums also saves a region's checksum on disk if the region has no valid saved checksum and was
-// last written before the given generation. All writes of earlier generations must be durable, and
-// the range must not be written concurrently.
-func (s *Session) Sums(off, n int64, generation uint64, out []wire.Sum) error {
+// withContent calls use with a snapshot or, if snapshot is 0, with the volume. It first checks the range.
+func (s *Session) withContent(snapshot uint32, off, n int64, use func(*Replica, layer.Content) error) error {
 	return s.do(func(r *Replica) error {
-		first, regions, err := r.regions(off, n, r.files.Size())
+		if err := r.check(off, n); err != nil {
+			return err
+		}
+		if snapshot == 0 {
+			return use(r, r.files)
+		}
+		v, err := r.files.LastView(snapshot)
 		if err != nil {
 			return err
 		}
-		return r.noteReadError(fillSums(out, regions, func(i int) (wire.Sum, error) { return r.files.Sum(first+i, generation) }))
+		return use(r, v)
 	})
 }
 
-// SnapshotSums is like Sums for a snapshot, which must be durable. Missing checksums are stored.
-func (s *Session) SnapshotSums(id uint32, off, n int64, out []wire.Sum) error {
-	return s.do(func(r *Replica) error {
-		v, first, regions, err := r.snapshotRegions(id, off, n)
-		if err != nil {
+// Sums verifies a range of a snapshot or, if snapshot is 0, of the volume. It stores one hash per region in out. The
+// range must start with a region, and must not be written concurrently.
+func (s *Session) Sums(snapshot uint32, off, n int64, out []wire.Sum) error {
+	return s.withContent(snapshot, off, n, func(r *Replica, c layer.Content) (err error) {
+		size := s.grain()
+		if off%size != 0 || int64(len(out))*size < n {
+			return fmt.Errorf("%d bytes at offset %d are not %d regions of %d bytes: %w", n, off, len(out), size, volume.ErrRange)
+		}
+		if snapshot == 0 && off == 0 {
+			r.files.BeginScrub()
+		}
+		for at := int64(0); at < n && err == nil; at += size {
+			out[at/size], err = r.files.Sum(c, off+at, min(size, n-at))
+		}
+		return r.noteReadError(err)
+	})
+}
+
+// Salvage reads from a snapshot or, if snapshot is 0, from the volume. Damaged sectors read as the wire.Marker.
+func (s *Session) Salvage(snapshot uint32, p []byte, off int64) error {
+	return s.withContent(snapshot, off, int64(len(p)), func(r *Replica, c layer.Content) error {
+		return r.noteReadError(r.files.Salvage(c, p, off))
+	})
+}
+
+// Repair applies layer.Files.Repair to a snapshot or, if snapshot is 0, to the volume. Intact data never changes, so a
+// hostile primary cannot use a repair to alter what the clones of a snapshot read.
+func (s *Session) Repair(snapshot uint32, p []byte, off int64, ifRecorded bool) error {
+	s.r.maintenance.Lock()
+	defer s.r.maintenance.Unlock()
+	return s.withContent(snapshot, off, int64(len(p)), func(r *Replica, c layer.Content) error {
+		if err := r.checkSpace(int64(len(p))); err != nil {
 			return err
 		}
-		size := int64(r.files.Superblock().RegionSize)
-		return r.noteReadError(fillSums(out, regions, func(i int) (wire.Sum, error) {
-			return r.files.SnapshotSum(v, first+i, min(size, n-int64(i)*size))
-		}))
+		r.syncing.Lock() // The repair's sync must not hide a writeback error from a flush.
+		defer r.syncing.Unlock()
+		return r.classifyError("repair", r.files.Repair(c, off, p, ifRecorded))
 	})
 }
 
-func fillSums(out []wire.Sum, regions int, sum func(i int) (wire.Sum, error)) (err error) {
-	if len(out) < regions {
-		return fmt.Errorf("buffer holds %d checksums, need %d: %w", len(out), regions, volume.ErrRange)
-	}
-	for i := range regions {
-		if out[i], err = sum(i); err != nil {
+// NeedsScrub reports whether the replica has found damage that only a scrub would repair.
+func (r *Replica) NeedsScrub() bool { return r.files.NeedsScrub() }
+
+// Unverified reports whether Recompute has work to do.
+func (r *Replica) Unverified() bool {
+	return r.health(wire.Good) != wire.Failed && r.files.Unverified()
+}
+
+// Recompute computes a bounded number of the checksums that are missing after an upgrade or a power failure. more
+// reports whether work remains.
+func (r *Replica) Recompute() (more bool, err error) {
+	err = r.maintain(func() error {
+		r.ops.RLock()
+		defer r.ops.RUnlock()
+		if err := r.checkSpace(pageSize); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// ReadVerified is like ReadAt for whole regions. It returns volume.ErrDamaged if a region does not
-// match its stored checksum.
-func (s *Session) ReadVerified(p []byte, off int64) error {
-	return s.do(func(r *Replica) error {
-		first, regions, err := r.regions(off, int64(len(p)), r.files.Size())
-		if err != nil {
+		if err := r.files.Recompute(); err != nil || r.files.Unverified() {
 			return err
 		}
-		if err := r.noteReadError(r.files.ReadAt(p, off)); err != nil {
-			return fmt.Errorf("read %d bytes at %d: %w", len(p), off, err)
-		}
-		size := int64(r.files.Superblock().RegionSize)
-		for i := range regions {
-			at := int64(i) * size
-			ok, err := r.files.Verify(first+i, p[at:min(at+size, int64(len(p)))])
-			if err != nil {
-				return err
-			}
-			if !ok {
-				return fmt.Errorf("region %d at offset %d: %w", first+i, off+at, volume.ErrDamaged)
-			}
-		}
-		return nil
+		return r.checkpoint()
 	})
+	return r.Unverified(), err
 }
 
-// ReadSnapshotVerified is like ReadVerified for a snapshot.
-func (s *Session) ReadSnapshotVerified(id uint32, p []byte, off int64) error {
-	return s.do(func(r *Replica) error {
-		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
-		if err == nil {
-			err = r.noteReadError(v.ReadVerified(p, off))
-		}
-		if err != nil {
-			return fmt.Errorf("read %d bytes at %d of snapshot %d: %w", len(p), off, id, err)
-		}
-		return nil
-	})
-}
-
-// Repair durably restores whole regions of a snapshot to their original content, which is given in
-// p. It returns volume.ErrDamaged if the damage is in the volume's base or if p cannot be verified.
-//
-// If the volume has a clone on this server, p must match the checksums that this replica has
-// recorded. The check is needed because any snapshot may share blocks with the clone's base, so an
-// unverified repair could alter another workload's data.
-func (s *Session) Repair(id uint32, p []byte, off int64) error {
-	r := s.r
-	r.maintenance.Lock()
-	defer r.maintenance.Unlock()
-	return s.do(func(r *Replica) error {
-		v, _, _, err := r.snapshotRegions(id, off, int64(len(p)))
-		if err == nil {
-			err = r.checkSpace(int64(len(p)))
-		}
-		if err == nil && r.store.usedAsBase(r.Info().VolumeID, 0) {
-			err = v.MatchesRecorded(p, off)
-		}
-		if err != nil {
-			return err
-		}
-		return r.classifyError(fmt.Sprintf("repair snapshot %d", id), r.files.Repair(v, off, p))
-	})
-}
-
-// snapshotRegions returns the regions of a snapshot that a range covers. The range may end at the
-// snapshot size that the catalog records, even if this replica's copy of the snapshot is larger.
-// The copy is larger if the replica had already started to grow when the snapshot was taken.
-func (r *Replica) snapshotRegions(id uint32, off, n int64) (v *layer.View, first, count int, err error) {
-	if v, err = r.files.LastView(id); err == nil {
-		first, count, err = r.regions(off, n, off+n)
-	}
-	return v, first, count, err
-}
-
-// regions returns the regions that a range covers. The last argument is the volume's size in bytes.
-func (r *Replica) regions(off, n, of int64) (first, count int, err error) {
-	if err := r.check(off, n); err != nil {
-		return 0, 0, err
-	}
-	size, end := int64(r.files.Superblock().RegionSize), off+n
-	if off%size != 0 || end > of || end%size != 0 && end != of {
-		return 0, 0, fmt.Errorf("%d bytes at offset %d are not aligned to the region size %d: %w", n, off, size, volume.ErrRange)
-	}
-	return int(off / size), int((n + size - 1) / size), nil
-}
+// checkpoint is like sync, and also makes the checksums durable.
+func (r *Replica) checkpoint() error { return r.failOn(r.files.Checkpoint(r.sync)) }

@@ -106,7 +106,7 @@ func (h Header) Message(data []byte) Message {
 // the message's Data buffer.
 func (h Header) ResponseBytes() int64 {
 	switch h.Verb {
-	case Read, ReadVerified:
+	case Read, Salvage:
 		return h.Len
 	case Changed:
 		return BitBytes(h.Len, Grain)

@@ -18,9 +18,8 @@ const (
 	// Hello starts a session.
 	Hello Verb = iota + 1
 	Read
-	// ReadVerified reads whole regions, and fails if one differs from its recorded
-	// checksum.
-	ReadVerified
+	// Salvage is like Read, unless its argument is WithMarkers.
+	Salvage
 	Write
 	// WriteThin writes data, but punches holes for all-zero pages.
 	WriteThin
@@ -28,15 +27,15 @@ const (
 	Trim
 	// Revert restores a range to its contents in the snapshot.
 	Revert
+	// Flush makes all completed requests durable. With FUA, it also makes their checksums durable.
 	Flush
 	// Changed returns a bitmap of the parts of a range that were written since the message's
 	// generation. For generation 0, it instead marks the parts that may contain non-zero data. Each
 	// bit covers Grain bytes, lowest bit first.
 	Changed
-	// Sums returns a checksum (Sum) for each Grain bytes of a range. The replica also saves the
-	// checksums of data that was written before the message's Generation.
+	// Sums verifies a range, and returns a Sum for each Grain bytes.
 	Sums
-	// Repair rewrites a range of a snapshot with its original contents.
+	// Repair replaces the damaged sectors in a range, and no others. See also IfRecorded.
 	Repair
 	// Prepare creates the files that the next Snapshot needs, so that the snapshot is
 	// instantaneous.
@@ -63,8 +62,16 @@ const (
 	lastVerb = Promise
 )
 
+// WithMarkers is the Message.Base of a Salvage that returns the volume's Marker for each damaged sector instead of
+// failing. Earlier versions send that verb without it, and would take markers for data.
+const WithMarkers = 1
+
+// IfRecorded is the Message.Base of a Repair whose data may be stale. The replica then uses only the pages that match its
+// checksums.
+const IfRecorded = 1
+
 // Reads reports whether the response fills Data.
-func (v Verb) Reads() bool { return v == Read || v == ReadVerified || v == Changed || v == Sums }
+func (v Verb) Reads() bool { return v == Read || v == Salvage || v == Changed || v == Sums }
 
 // Carries reports whether the request carries Data as its payload.
 func (v Verb) Carries() bool { return v == Write || v == WriteThin || v == Repair || v == Promise }
@@ -86,7 +93,7 @@ type Message struct {
 	// Data is the buffer to write from or read into.
 	Data []byte
 	// Generation is the generation of a write or snapshot. For the Changed verb, it is the oldest
-	// generation to report. Base is used by the BeginSync verb, and is described there.
+	// generation to report. Base is used by the verbs BeginSync, Salvage and Repair, and is described there.
 	Generation, Base uint64
 }
 

@@ -2,13 +2,13 @@ package wire
 
 import "fmt"
 
-// These are the states of a Sum, relative to the recorded checksum.
+// These are the states of a Sum.
 const (
-	// SumNew means that no valid checksum was recorded.
+	// SumNew means that the data has no checksums yet.
 	SumNew = iota + 1
-	// SumSame means that the checksum matches the recorded one.
+	// SumSame means that the data matches its checksums.
 	SumSame
-	// SumDiffers means that the checksum does not match, so the disk has corrupted the data.
+	// SumDiffers means that some of the data is damaged.
 	SumDiffers
 )
 

@@ -186,7 +186,7 @@ func (d *daemon) openDisks(ctx context.Context) (err error) {
 		return err
 	}
 	d.disks, err = storage.OpenDisks(ctx, storage.DiskOptions{
-		Host: onHost, ClusterID: st.Cluster.GetId(), Server: st.Servers.Get(d.id), ImagePath: d.images.Path, Log: log,
+		Host: onHost, ClusterID: st.Cluster.GetId(), Server: st.Servers.Get(d.id), Images: d.images, Log: log,
 	})
 	return err
 }

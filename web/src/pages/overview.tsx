@@ -33,6 +33,7 @@ function health(status: StatusResponse): [Tone, string] {
   const checks: [unknown[], string, string, Tone][] = [
     [live.server.all.filter((s) => !s.view.alive), "server", "down", "bad"],
     [volumes(VolumeHealth.UNAVAILABLE), "volume", "unavailable", "bad"],
+    [volumes(VolumeHealth.DAMAGED), "volume", "damaged", "bad"],
     [volumes(VolumeHealth.DEGRADED), "volume", "degraded", "warn"],
     [
       live.store.all.filter((s) => needsAttention(enumName(StoreHealth, s.status.health))),

@@ -672,7 +672,9 @@ type BackupTarget struct {
 	// The backups in which verification has found damage.
 	DamagedBackupIds []string `protobuf:"bytes,6,rep,name=damaged_backup_ids,json=damagedBackupIds,proto3" json:"damaged_backup_ids,omitempty"`
 	// The size of all chunks after the last prune.
-	StoredBytes   uint64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	StoredBytes uint64 `protobuf:"varint,7,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	// Counts the verifications of the whole target, and so selects the part that the next one downloads.
+	Verifications uint32 `protobuf:"varint,8,opt,name=verifications,proto3" json:"verifications,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -752,6 +754,13 @@ func (x *BackupTarget) GetDamagedBackupIds() []string {
 func (x *BackupTarget) GetStoredBytes() uint64 {
 	if x != nil {
 		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *BackupTarget) GetVerifications() uint32 {
+	if x != nil {
+		return x.Verifications
 	}
 	return 0
 }
@@ -958,7 +967,7 @@ const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\rpassword_hash\x18\x03 \x01(\tB\x03\x80\x01\x01R\fpasswordHash\x12!\n" +
 	"\ftotp_enabled\x18\x04 \x01(\bR\vtotpEnabled\x12\x1b\n" +
 	"\ttotp_step\x18\x05 \x01(\x03R\btotpStep\x12*\n" +
-	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\xe8\x02\n" +
+	"\x04oidc\x18\x06 \x01(\v2\x16.argon.v1.OidcIdentityR\x04oidc\"\x8e\x03\n" +
 	"\fBackupTarget\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupTargetSpecR\x04spec\x12'\n" +
@@ -966,7 +975,8 @@ const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\x10verify_scheduled\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x0fverifyScheduled\x12C\n" +
 	"\x0fprune_scheduled\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0epruneScheduled\x12,\n" +
 	"\x12damaged_backup_ids\x18\x06 \x03(\tR\x10damagedBackupIds\x12!\n" +
-	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\"\xbd\x01\n" +
+	"\fstored_bytes\x18\a \x01(\x04R\vstoredBytes\x12$\n" +
+	"\rverifications\x18\b \x01(\rR\rverifications\"\xbd\x01\n" +
 	"\x06Secret\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12-\n" +
 	"\x06values\x18\x02 \x03(\v2\x15.argon.v1.SecretValueR\x06values\x126\n" +

@@ -93,14 +93,16 @@ type Volume struct {
 	// The restore job that is filling this volume. If the job ends without handing the volume over, the
 	// controller removes the volume.
 	BackupJobId string `protobuf:"bytes,31,opt,name=backup_job_id,json=backupJobId,proto3" json:"backup_job_id,omitempty"`
-	// Changes whenever the volume may have lost writes, as after the promotion of a stale replica, and
-	// when a scrub repairs it. Generation stamps show neither, so the next backup reads the whole volume.
+	// Changes whenever the volume may have lost writes, as after the promotion of a stale replica.
+	// Generation stamps do not show that, so the next backup reads the whole volume.
 	HistoryId uint64 `protobuf:"varint,32,opt,name=history_id,json=historyId,proto3" json:"history_id,omitempty"`
 	// The ID of the volume that this one was restored from. Guests see that volume's serial number.
 	OriginalId string `protobuf:"bytes,33,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	// The ranges that a restore has filled with zeros because the backup was damaged. Distant ranges may
 	// be merged to bound the list.
 	LostRanges []*v1.ByteRange `protobuf:"bytes,34,rep,name=lost_ranges,json=lostRanges,proto3" json:"lost_ranges,omitempty"`
+	// Written by the primary. It may include ranges of deleted snapshots.
+	DamagedRanges []*v1.DamagedRange `protobuf:"bytes,35,rep,name=damaged_ranges,json=damagedRanges,proto3" json:"damaged_ranges,omitempty"`
 	// Always unset in the catalog. The write path derives it from the other fields.
 	Spec          *v1.VolumeSpec `protobuf:"bytes,50,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -382,6 +384,13 @@ func (x *Volume) GetLostRanges() []*v1.ByteRange {
 	return nil
 }
 
+func (x *Volume) GetDamagedRanges() []*v1.DamagedRange {
+	if x != nil {
+		return x.DamagedRanges
+	}
+	return nil
+}
+
 func (x *Volume) GetSpec() *v1.VolumeSpec {
 	if x != nil {
 		return x.Spec
@@ -393,7 +402,7 @@ var File_argon_catalog_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/volume.proto\x12\x10argon.catalog.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\"\xa3\v\n" +
+	"\x1dargon/catalog/v1/volume.proto\x12\x10argon.catalog.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\"\xe2\v\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -441,7 +450,8 @@ const file_argon_catalog_v1_volume_proto_rawDesc = "" +
 	"\voriginal_id\x18! \x01(\tR\n" +
 	"originalId\x124\n" +
 	"\vlost_ranges\x18\" \x03(\v2\x13.argon.v1.ByteRangeR\n" +
-	"lostRanges\x12(\n" +
+	"lostRanges\x12=\n" +
+	"\x0edamaged_ranges\x18# \x03(\v2\x16.argon.v1.DamagedRangeR\rdamagedRanges\x12(\n" +
 	"\x04spec\x182 \x01(\v2\x14.argon.v1.VolumeSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
@@ -474,7 +484,8 @@ var file_argon_catalog_v1_volume_proto_goTypes = []any{
 	(*v1.VolumeMove)(nil),    // 13: argon.v1.VolumeMove
 	(*v1.VolumeRestore)(nil), // 14: argon.v1.VolumeRestore
 	(*v1.ByteRange)(nil),     // 15: argon.v1.ByteRange
-	(*v1.VolumeSpec)(nil),    // 16: argon.v1.VolumeSpec
+	(*v1.DamagedRange)(nil),  // 16: argon.v1.DamagedRange
+	(*v1.VolumeSpec)(nil),    // 17: argon.v1.VolumeSpec
 }
 var file_argon_catalog_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: argon.catalog.v1.Volume.meta:type_name -> argon.v1.Meta
@@ -492,12 +503,13 @@ var file_argon_catalog_v1_volume_proto_depIdxs = []int32{
 	13, // 12: argon.catalog.v1.Volume.move:type_name -> argon.v1.VolumeMove
 	14, // 13: argon.catalog.v1.Volume.restore:type_name -> argon.v1.VolumeRestore
 	15, // 14: argon.catalog.v1.Volume.lost_ranges:type_name -> argon.v1.ByteRange
-	16, // 15: argon.catalog.v1.Volume.spec:type_name -> argon.v1.VolumeSpec
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	16, // 15: argon.catalog.v1.Volume.damaged_ranges:type_name -> argon.v1.DamagedRange
+	17, // 16: argon.catalog.v1.Volume.spec:type_name -> argon.v1.VolumeSpec
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_volume_proto_init() }

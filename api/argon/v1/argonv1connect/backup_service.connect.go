@@ -107,7 +107,7 @@ type BackupServiceClient interface {
 	// Starts a job that restores a backup into the named project. If the caller names none, the job
 	// uses the backup's project.
 	RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error)
-	// Starts a job that downloads and checks every chunk of one backup, or of a whole target.
+	// Starts a job that checks one backup or a whole target for missing and corrupt chunks.
 	VerifyBackups(context.Context, *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error)
 	// Starts a job that applies the policies' retention rules and deletes unused chunks.
 	PruneBackups(context.Context, *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error)
@@ -430,7 +430,7 @@ type BackupServiceHandler interface {
 	// Starts a job that restores a backup into the named project. If the caller names none, the job
 	// uses the backup's project.
 	RestoreBackup(context.Context, *v1.RestoreBackupRequest) (*v1.RestoreBackupResponse, error)
-	// Starts a job that downloads and checks every chunk of one backup, or of a whole target.
+	// Starts a job that checks one backup or a whole target for missing and corrupt chunks.
 	VerifyBackups(context.Context, *v1.VerifyBackupsRequest) (*v1.VerifyBackupsResponse, error)
 	// Starts a job that applies the policies' retention rules and deletes unused chunks.
 	PruneBackups(context.Context, *v1.PruneBackupsRequest) (*v1.PruneBackupsResponse, error)

@@ -36,7 +36,7 @@ func (s *Store) cloneBase(ctx context.Context, clone image, imageID string) erro
 	}
 	_, err := base.info(ctx)
 	if errors.Is(err, syscall.ENOENT) {
-		err = upload(ctx, s.ImagePath(imageID), base, clone)
+		err = s.upload(ctx, imageID, base, clone)
 	}
 	if err != nil {
 		return err
@@ -51,12 +51,16 @@ func (s *Store) cloneBase(ctx context.Context, clone image, imageID string) erro
 // uploadPrefix starts the temporary names of the uploads that were made for a clone.
 func uploadPrefix(clone image) string { return clone.name + ".upload-" }
 
-func upload(ctx context.Context, path string, base, clone image) error {
+func (s *Store) upload(ctx context.Context, imageID string, base, clone image) error {
+	path, err := s.ImagePath(ctx, imageID)
+	if err != nil {
+		return err
+	}
 	temporary := base.sibling(fmt.Sprintf("%s%08x", uploadPrefix(clone), rand.Uint32()))
 	if err := temporary.runLong(ctx, "import", features, path); err != nil {
 		return err
 	}
-	err := base.run(ctx, "rename", temporary.String())
+	err = base.run(ctx, "rename", temporary.String())
 	if errors.Is(err, syscall.EEXIST) { // Another server was faster.
 		return temporary.remove(ctx)
 	}

@@ -69,7 +69,7 @@ func (f *fixture) open(t *testing.T, records *storetest.Records) *Store {
 		ServerID: storetest.ServerID, Dir: filepath.Dir(f.ceph.Conf), Catalog: records, View: records,
 		Client:    func(context.Context, string) (*cephcli.Client, error) { return f.ceph, nil },
 		Health:    func(string) *catalogv1.StoreStatus { return &catalogv1.StoreStatus{Full: f.full.Load()} },
-		ImagePath: func(id string) string { return filepath.Join(f.images, id) },
+		ImagePath: func(_ context.Context, id string) (string, error) { return filepath.Join(f.images, id), nil },
 		Log:       slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}
 }
@@ -198,7 +198,7 @@ func (m memorySink) Zeros(off, n int64) error       { clear(m[off : off+n]); ret
 func (f *fixture) clonesAndSnapshots(t *testing.T) {
 	records := storetest.NewRecords()
 	s := f.open(t, records)
-	must(t, os.WriteFile(s.ImagePath("i"), fill(0, 16*mib+512, 'i').Data, 0o600))
+	must(t, os.WriteFile(filepath.Join(f.images, "i"), fill(0, 16*mib+512, 'i').Data, 0o600))
 	f.create(t, records, newVolume("v", 24*mib, &argonv1.Base{ImageId: "i"}))
 	a := attach(t, s, "v")
 	first := make([]byte, 28*mib)

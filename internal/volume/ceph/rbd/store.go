@@ -46,8 +46,8 @@ type Store struct {
 	Client func(ctx context.Context, store string) (*cephcli.Client, error)
 	// Health returns the last observed status of the named store, or nil.
 	Health func(store string) *catalogv1.StoreStatus
-	// ImagePath returns the path of the raw file of an Argon image on this server.
-	ImagePath func(imageID string) string
+	// ImagePath returns the path of the raw file of an Argon image on this server, or an error if it is damaged.
+	ImagePath func(ctx context.Context, imageID string) (string, error)
 	Log       *slog.Logger
 
 	bases sync.Map // *sync.Mutex by image ID; serializes the import and deletion of a base image

@@ -6,7 +6,8 @@
 package simfs
 
 import (
-	"fmt"
+	"bytes"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"path"
@@ -47,8 +48,9 @@ type inode struct {
 
 	// A file's current and durable content.
 	now, disk []byte
-	dirty     map[int]bool // pages where now and disk differ; the value is true if a failed sync lost the page
-	backed    map[int]bool // allocated pages
+	dirty     map[int]bool   // pages where now and disk differ; the value is true if a failed sync lost the page
+	backed    map[int]bool   // allocated pages
+	earlier   map[int][]byte // each page's durable content before the last sync that changed it
 }
 
 // New returns an empty file system. rng determines what survives a crash.
@@ -99,7 +101,7 @@ func (f *FS) Open(name string, create bool) (layer.File, error) {
 		if !create {
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 		}
-		n = &inode{dirty: map[int]bool{}, backed: map[int]bool{}}
+		n = &inode{dirty: map[int]bool{}, backed: map[int]bool{}, earlier: map[int][]byte{}}
 		dir.names[path.Base(name)] = n
 	}
 	return &file{fs: f, n: n}, nil
@@ -196,8 +198,55 @@ func (f *FS) Rot(name string, off int64) error {
 		return err
 	}
 	n.now[off] ^= 0xff
-	n.disk[off] = n.now[off]
+	n.disk[off], n.backed[int(off/page)] = n.now[off], true
 	return nil
+}
+
+// Corruption is a way in which a disk silently returns wrong data.
+type Corruption int
+
+// These are the kinds of Corruption.
+const (
+	BitFlip Corruption = iota
+	// LostWrite brings back a page's previous content, and TornWrite does so for its first sectors.
+	LostWrite
+	TornWrite
+	// MisdirectedWrite overwrites a page with other data from the same file.
+	MisdirectedWrite
+	// Corruptions is the number of kinds.
+	Corruptions
+)
+
+// Corrupt damages a random page of a file, and reports whether the content has changed. It spares dirty pages, which
+// are never read from the disk.
+func (f *FS) Corrupt(name string, how Corruption) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	n, err := f.find(name)
+	if err != nil || len(n.now) == 0 || len(n.now) != len(n.disk) {
+		return false
+	}
+	p := f.rng.IntN(len(n.now)) / page
+	if _, dirty := n.dirty[p]; dirty {
+		return false
+	}
+	content, earlier := n.disk[p*page:min((p+1)*page, len(n.disk))], n.earlier[p]
+	switch how {
+	case BitFlip:
+		content[f.rng.IntN(len(content))] ^= 1 << f.rng.IntN(8)
+	case LostWrite:
+		copy(content, earlier)
+	case TornWrite:
+		copy(content, earlier[:min(len(earlier), (1+f.rng.IntN(7))*sector)])
+	case MisdirectedWrite:
+		copy(content, n.now[f.rng.IntN(len(n.now))/sector*sector:])
+	}
+	changed := !bytes.HasPrefix(n.now[p*page:], content)
+	copy(n.now[p*page:], content)
+	if changed {
+		n.backed[p] = slices.ContainsFunc(content, func(b byte) bool { return b != 0 })
+	}
+	return changed
 }
 
 // Crash simulates a power failure. Each unsynced change survives or is lost at random.
@@ -269,7 +318,7 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
 	if off+int64(len(p)) > int64(len(h.n.now)) {
-		return 0, fmt.Errorf("read past the end: %w", fs.ErrInvalid)
+		return copy(p, h.n.now[min(off, int64(len(h.n.now))):]), io.EOF
 	}
 	return copy(p, h.n.now[off:]), nil
 }
@@ -344,6 +393,11 @@ func (h *file) NextData(off int64) (start, end int64, ok bool, err error) {
 	return start, min(end, size), true, nil
 }
 
+func (h *file) HasData(off, n int64) (bool, error) {
+	start, _, ok, err := h.NextData(off)
+	return ok && start < off+n, err
+}
+
 // Share simulates a reflink by copying the range. The result differs from a real reflink only in
 // space usage.
 func (h *file) Share(from layer.File, off, n int64) bool {
@@ -386,6 +440,7 @@ func (h *file) Sync() error {
 	h.n.disk = resized(h.n.disk, len(h.n.now))
 	for p, lost := range h.n.dirty {
 		if !lost {
+			h.n.earlier[p] = slices.Clone(h.n.disk[p*page : min((p+1)*page, len(h.n.disk))])
 			copy(h.n.disk[p*page:], h.n.now[p*page:min((p+1)*page, len(h.n.now))])
 			delete(h.n.dirty, p)
 		}

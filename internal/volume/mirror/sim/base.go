@@ -52,7 +52,7 @@ func putImage(fs *simfs.FS, content []byte) error {
 			_, err = f.WriteAt(p, int64(off))
 		}
 	}
-	return errors.Join(err, f.Sync(), fs.SyncDir("/"))
+	return errors.Join(err, f.Sync(), layer.WriteImageSums(fs, imageFile, imageFile+layer.ImageSumsSuffix), fs.SyncDir("/"))
 }
 
 // base returns the base from which replicas are created.

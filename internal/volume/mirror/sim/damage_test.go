@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -79,11 +80,8 @@ func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	}
 	size := s.w.catalog.volume.GetSizeBytes()
 	differs := func(id uint32) bool {
-		b, err := s.snapshot(id, size)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return firstDifference(s.w.kept[id].content, b) >= 0
+		_, err := s.snapshot(id, size)
+		return errors.Is(err, volume.ErrDamaged)
 	}
 	for _, name := range names {
 		for off := int64(100); strings.HasSuffix(name, ".data") && off < int64(size); off += volume.SectorSize {
@@ -98,41 +96,22 @@ func (s *server) rotSnapshot(t *testing.T, of, notOf uint32) {
 	t.Fatal("no block belongs only to this snapshot")
 }
 
-// TestScrubRepairsSnapshots checks that a scrub detects a corrupted snapshot and repairs it if a
-// checksum identifies the good copy. Otherwise it reports the damage and changes nothing.
 func TestScrubRepairsSnapshots(t *testing.T) {
 	for _, tt := range []struct {
-		name              string
-		scrubbed          bool   // scrubbed runs a scrub before the corruption.
-		shared            bool   // shared makes the corrupted snapshot share its blocks with the volume.
-		of, notOf         uint32 // of and notOf select the snapshot to corrupt.
-		repaired, unclear uint64
+		name      string
+		shared    bool   // shared makes the corrupted snapshot share its blocks with the volume.
+		of, notOf uint32 // of and notOf select the snapshot to corrupt.
 	}{
-		{name: "older snapshot", scrubbed: true, of: 1, notOf: 2, repaired: 1},
-		{name: "newer snapshot", scrubbed: true, of: 2, repaired: 1},
-		// The scrub repairs the volume with an ordinary write, which leaves the snapshot's block
-		// unchanged. The snapshot therefore needs a second repair.
-		{name: "block shared with the volume", scrubbed: true, shared: true, of: 2, repaired: 2},
-		{name: "no recorded checksum", of: 1, notOf: 2, unclear: 1},
+		{name: "older snapshot", of: 1, notOf: 2},
+		{name: "newer snapshot", of: 2},
+		{name: "block shared with the volume", shared: true, of: 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
 				w := withSnapshots(t, Options{Seed: seed}, 2+int(seed%2), tt.shared)
-				if tt.scrubbed {
-					if s := w.scrub(); s.GetFinished() != 1 || s.GetRegions() <= volumeSize/grain || s.GetRepaired()+s.GetUnresolved() != 0 {
-						t.Fatalf("seed %d: first scrub: %v", seed, s)
-					}
-				}
 				w.servers[1].rotSnapshot(t, tt.of, tt.notOf)
-				before := w.contents(t, tt.of)
-				if s := w.scrub(); s.GetRepaired() != tt.repaired || s.GetUnresolved() != tt.unclear {
+				if s := w.scrub(); s.GetRegions() <= volumeSize/grain || s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: scrub after the corruption: %v", seed, s)
-				}
-				if tt.unclear > 0 {
-					if !slices.Equal(w.contents(t, tt.of), before) {
-						t.Errorf("seed %d: scrub changed data without knowing the good copy", seed)
-					}
-					continue
 				}
 				if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: scrub after the repair: %v", seed, s)
@@ -143,17 +122,73 @@ func TestScrubRepairsSnapshots(t *testing.T) {
 	}
 }
 
-// contents returns each replica's contents of a snapshot.
-func (w *world) contents(t *testing.T, id uint32) (list []string) {
+// written returns an idle simulation whose two replicas are full of data.
+func written(t *testing.T) *world {
 	t.Helper()
-	for _, s := range w.servers[:len(w.servers)-1] {
-		b, err := s.snapshot(id, volumeSize)
-		if err != nil {
-			t.Fatal(err)
-		}
-		list = append(list, string(b))
+	w := newWorld(Options{Seed: 1})
+	w.think, w.quiet, w.corruptionInjected = 2400*time.Hour, true, true
+	if err := w.build(2); err != nil {
+		t.Fatal(err)
 	}
-	return list
+	w.move(w.servers[0])
+	w.run(time.Second, never)
+	w.request(volume.OpWrite, 0, sectors, 20*time.Millisecond)
+	return w
+}
+
+// request reads or writes n sectors, and lets the given time pass.
+func (w *world) request(op volume.Op, first, n int, wait time.Duration) {
+	h := w.current
+	w.values++
+	r := &volume.Request{Op: op, Off: int64(first) * volume.SectorSize, Len: int64(n) * volume.SectorSize, Data: fill(w.values, n)}
+	if op == volume.OpRead {
+		h.bytes[r] = &request{req: r, read: true, id: w.checker.Read(h.number, first, n)}
+	} else {
+		h.bytes[r] = &request{req: r, id: w.checker.Write(h.number, first, n, w.values, false)}
+	}
+	h.do(func(now time.Duration) []mirror.Effect { return h.core.Submit(now, r) })
+	w.run(w.now+wait, never)
+}
+
+func TestReadCombinesAndRepairsReplicas(t *testing.T) {
+	w := written(t)
+	if err := errors.Join(w.servers[0].rot(0), w.servers[1].rot(grain/2)); err != nil {
+		t.Fatal(err)
+	}
+	if w.request(volume.OpRead, 0, sectors, 3*time.Second); w.stats.Operations != 2 {
+		t.Error("the read has failed")
+	}
+	w.detachAndCompare(t)
+}
+
+func TestLostRangeIsRecordedUntilOverwritten(t *testing.T) {
+	w := written(t)
+	if err := errors.Join(w.servers[0].rot(grain), w.servers[1].rot(grain)); err != nil {
+		t.Fatal(err)
+	}
+	w.request(volume.OpRead, 4, 1, 3*time.Second)
+	w.request(volume.OpRead, 6, 2, 3*time.Second)
+	got := w.catalog.volume.GetDamagedRanges()
+	if w.stats.Unreadable != 1 || len(got) != 1 || got[0].GetStart() != grain || got[0].GetEnd() != grain*3/2 {
+		t.Errorf("%d reads failed; damaged ranges: %v", w.stats.Unreadable, got)
+	}
+	w.request(volume.OpWrite, 4, 2, 3*time.Second)
+	if got := w.catalog.volume.GetDamagedRanges(); len(got) > 0 {
+		t.Errorf("damaged ranges after the write: %v", got)
+	}
+	w.detachAndCompare(t)
+}
+
+// After a failover, only the source stays in sync. Its damage must not replace the good copy (D2).
+func TestResyncSavesTheLastGoodCopy(t *testing.T) {
+	w := written(t)
+	if err := w.servers[1].rot(0); err != nil {
+		t.Fatal(err)
+	}
+	w.current.over = true
+	w.move(w.servers[1])
+	w.run(w.now+10*time.Second, never)
+	w.detachAndCompare(t)
 }
 
 // detachAndCompare detaches the volume and compares all replicas and snapshots.
@@ -168,21 +203,18 @@ func (w *world) detachAndCompare(t *testing.T) {
 
 // TestDamageDoesNotSpread fully resyncs a replica while another replica's snapshot is corrupted.
 // The resynced replica must get the good data from a third replica. If there is no third replica,
-// the corrupted data must not be copied.
+// the damaged range must be unreadable on the new replica too.
 func TestDamageDoesNotSpread(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
 		replicas int
-		brk      mirror.Breakage
-		spreads  bool
 	}{
 		{name: "good replica available", replicas: 3},
 		{name: "no good replica", replicas: 2},
-		{name: "broken: copy without verification", replicas: 2, brk: mirror.BreakCopyUnverified, spreads: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			for seed := range uint64(10) {
-				w := withSnapshots(t, Options{Seed: seed, Break: tt.brk}, tt.replicas, false)
+				w := withSnapshots(t, Options{Seed: seed}, tt.replicas, false)
 				w.scrub()
 				w.servers[1].rotSnapshot(t, 1, 2)
 				w.servers[0].fs.FailSync = true
@@ -195,14 +227,13 @@ func TestDamageDoesNotSpread(t *testing.T) {
 					t.Fatalf("seed %d: no full resync happened", seed)
 				}
 				b, err := w.servers[0].snapshot(1, volumeSize)
-				spread := err == nil && firstDifference(b, w.kept[1].content) >= 0
-				if spread != tt.spreads {
-					t.Errorf("seed %d: corruption spread to the new replica = %v (%v)", seed, spread, err)
+				if err == nil && firstDifference(b, w.kept[1].content) >= 0 || errors.Is(err, volume.ErrDamaged) != (tt.replicas < 3) {
+					t.Errorf("seed %d: wrong data or error on the new replica: %v", seed, err)
 				}
 				if tt.replicas < 3 {
 					continue
 				}
-				if s := w.scrub(); s.GetRepaired() != 1 || s.GetUnresolved() != 0 {
+				if s := w.scrub(); s.GetRepaired()+s.GetUnresolved() != 0 {
 					t.Errorf("seed %d: scrub after the resync: %v", seed, s)
 				}
 				w.detachAndCompare(t)
@@ -228,10 +259,6 @@ func TestRollbackToDamagedSnapshot(t *testing.T) {
 				w.scrub()
 				s := w.servers[replicas-1]
 				s.rotSnapshot(t, 1, 2)
-				damaged, err := s.snapshot(1, volumeSize)
-				if err != nil {
-					t.Fatal(err)
-				}
 				w.detach()
 				w.run(w.now+10*time.Second, func() bool { return w.catalog.volume.GetAttachment() == nil })
 				w.rollBackTo(1, w.kept[1].content)
@@ -257,12 +284,8 @@ func TestRollbackToDamagedSnapshot(t *testing.T) {
 					continue
 				}
 				w.current.over = true
-				b, _, err := s.content(w.catalog.volume.GetEpoch() + 1)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if i := firstDifference(damaged, w.kept[1].content); b[i] == damaged[i] {
-					t.Errorf("seed %d: byte %d of the volume has the corrupted value", seed, i)
+				if _, _, err := s.content(w.catalog.volume.GetEpoch() + 1); !errors.Is(err, volume.ErrDamaged) {
+					t.Errorf("seed %d: read of the rolled back volume: %v", seed, err)
 				}
 			}
 		})

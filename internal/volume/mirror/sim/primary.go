@@ -242,6 +242,9 @@ func (h *primary) submit() {
 // onComplete handles the completion of a request on the client side.
 func (h *primary) onComplete(q *request, err error) {
 	delete(h.bytes, q.req)
+	if errors.Is(err, volume.ErrDamaged) {
+		h.w.stats.Unreadable++
+	}
 	if err != nil {
 		if !errors.Is(err, volume.ErrClosed) {
 			h.think()

@@ -218,6 +218,9 @@ func (w *world) compareSnapshot(s *argonv1.Snapshot) {
 			continue
 		}
 		b, err := srv.snapshot(s.GetId(), s.GetSizeBytes())
+		if srv.excused(err) {
+			continue
+		}
 		if err != nil {
 			w.fail("read snapshot %d on %s: %w", s.GetId(), srv.name, err)
 			return
@@ -286,8 +289,8 @@ func (w *world) maintenance(s *server) {
 	w.after(w.between(20*time.Millisecond, 500*time.Millisecond), func() {
 		if s.up && s.view != nil && !w.uncompacted {
 			// Ignore disk failures here, because the primary is responsible for detecting them.
-			err := errors.Join(s.compact(), s.flatten())
-			if err != nil && !s.dead && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
+			err := errors.Join(s.compact(), s.flatten(), s.recompute())
+			if err != nil && !s.dead && !s.excused(err) && !errors.Is(err, volume.ErrNoSpace) && !errors.Is(err, replica.ErrFailed) {
 				w.fail("%s: reclaim space: %w", s.name, err)
 			}
 		}

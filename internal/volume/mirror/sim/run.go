@@ -33,6 +33,9 @@ func Run(o Options) Result {
 	}
 	w.after(w.between(time.Millisecond, time.Second), w.fault)
 	w.after(w.between(time.Millisecond, 4*time.Second), w.randomRequest)
+	if o.Corruption {
+		w.after(w.between(0, o.Length/2), w.corrupt)
+	}
 	if w.retireReplicas {
 		w.after(w.between(time.Millisecond, 4*time.Second), w.requestRetirement)
 	}
@@ -174,6 +177,9 @@ func (w *world) compare() {
 		}
 		s := w.servers[r.GetId()-1]
 		b, health, err := s.content(w.catalog.volume.GetEpoch() + 1)
+		if s.excused(err) {
+			continue
+		}
 		if err != nil || health != 1 {
 			w.fail("in-sync replica %d is unreadable: health %d, %w", r.GetId(), health, err)
 			return

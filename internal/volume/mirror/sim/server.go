@@ -47,6 +47,8 @@ type server struct {
 	// diskBroken is true if the simulation injected a disk fault that the replica must detect (rule
 	// I8).
 	diskBroken bool
+	// corrupted is the suffix of the files that the disk has corrupted, if any.
+	corrupted string
 	// The dead field is true while the disk fails all I/O. The refused field becomes true once a
 	// request has reached the dead disk and failed.
 	dead, refused bool
@@ -87,7 +89,7 @@ func (s *server) observe(v *catalogv1.Volume) {
 // crash kills the server's process and, if power is true, discards its unsynced writes. The server
 // restarts after a while.
 func (s *server) crash(power bool) {
-	s.eachDisk(func(d *server) { d.crashDisk(power) })
+	s.eachDisk(func(d *server) { d.crashDisk(power && s.mayLosePower()) })
 }
 
 func (s *server) eachDisk(do func(*server)) {
@@ -214,12 +216,18 @@ func (w *world) lost() bool {
 			continue
 		}
 		s := w.servers[r.GetId()-1]
-		if !s.lostPower && !s.diskBroken {
+		mayFail := s.diskBroken || s.corrupted == ".table" && s.failed()
+		if !s.lostPower && !mayFail {
 			return false
 		}
-		broken = broken || s.diskBroken
+		broken = broken || mayFail
 	}
 	return broken
+}
+
+// failed reports whether the replica has taken itself out of service.
+func (s *server) failed() bool {
+	return s.up && slices.ContainsFunc(s.store.List(), func(i replica.Info) bool { return i.Health == wire.Failed })
 }
 
 // conn is a connection between a primary and a replica, with its session. Messages are executed and
@@ -371,6 +379,9 @@ func (c *conn) execute(e mirror.Effect, buf []byte) (info wire.Info, err error) 
 	m := e.Message
 	m.Data = buf
 	info, err = c.sess.Do(&m)
+	if errors.Is(err, volume.ErrDamaged) && !c.h.w.corruptionInjected {
+		c.h.w.fail("false checksum mismatch on %s: %w", c.server.name, err)
+	}
 	switch {
 	case e.Verb != wire.BeginSync || err != nil:
 	case info.Emptied:

@@ -66,6 +66,25 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestCorruptionSeeds is like TestSeeds, with disks that return wrong data (D1).
+func TestCorruptionSeeds(t *testing.T) {
+	var operations, corruptions, unreadable atomic.Int64
+	forSeeds(*first, *seeds, func(seed uint64) bool {
+		r := Run(Options{Seed: seed, Corruption: true, Trace: *seeds == 1})
+		operations.Add(int64(r.Operations))
+		corruptions.Add(int64(r.Corruptions))
+		unreadable.Add(int64(r.Unreadable))
+		if r.Violation != nil {
+			t.Errorf("%v\n%s", r.Violation, strings.Join(r.Trace, "\n"))
+		}
+		return !t.Failed()
+	})
+	t.Logf("%d seeds: %d operations, %d corruptions, %d failed reads", *seeds, operations.Load(), corruptions.Load(), unreadable.Load())
+	if corruptions.Load() < int64(*seeds) {
+		t.Error("too few corruptions")
+	}
+}
+
 // forSeeds calls f for each seed, in parallel on all CPUs, until f returns false.
 func forSeeds(first uint64, n int, f func(seed uint64) bool) {
 	var next atomic.Uint64
@@ -102,7 +121,8 @@ func TestBrokenRules(t *testing.T) {
 		hooks replica.Hooks
 		late  bool
 		// promises makes the primaries request promises.
-		promises bool
+		promises   bool
+		corruption bool
 	}{
 		{rule: "I1: write acknowledged after one replica", brk: mirror.BreakAckBeforeAll},
 		{rule: "I1: flush acknowledged after one replica", brk: mirror.BreakFlushBeforeAll},
@@ -136,7 +156,8 @@ func TestBrokenRules(t *testing.T) {
 		{rule: "snapshots: while writes are in flight", brk: mirror.BreakSnapshotUnlocked},
 		{rule: "snapshots: ready before they are flushed", brk: mirror.BreakSnapshotUnflushed},
 		{rule: "late: new image-based replica is treated as previously in sync", late: true},
-		{rule: "sums: recorded for unflushed data", brk: mirror.BreakSumUnflushed},
+		{rule: "sums: not durable at a checkpoint", hooks: replica.Hooks{ForgetSums: true}},
+		{rule: "D1: repair with stale data", brk: mirror.BreakRepairStale, corruption: true},
 		{rule: "sums: stale checksum is used after a write", hooks: replica.Hooks{StaleSums: true}},
 	}
 	for _, tt := range tests {
@@ -149,7 +170,7 @@ func TestBrokenRules(t *testing.T) {
 					return false
 				}
 				ran.Add(1)
-				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late, Promises: tt.promises}); r.Violation != nil {
+				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late, Promises: tt.promises, Corruption: tt.corruption}); r.Violation != nil {
 					found.Add(1)
 					how.Do(func() { t.Logf("detected after %d runs: %v", ran.Load(), r.Violation) })
 					return false

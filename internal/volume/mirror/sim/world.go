@@ -27,6 +27,8 @@ type Options struct {
 	BreakLate bool
 	// Promises makes primaries request promises.
 	Promises bool
+	// Corruption makes disks return wrong data. Reads may then fail, but must not return that data.
+	Corruption bool
 	// Trace enables a human-readable event trace.
 	Trace bool
 }
@@ -45,6 +47,8 @@ type Result struct {
 	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
 	// Promises counts the requests for promises that every replica granted.
 	Promises int
+	// Corruptions counts the damaged pages, and Unreadable the reads that failed because of them.
+	Corruptions, Unreadable int
 	// Shed counts the replicas that were dropped from the in-sync set for being slow.
 	Shed int
 	// DiskOnlyFailures counts the replicas that left the in-sync set because their disk died, while

@@ -181,8 +181,9 @@ function targetActions(target: BackupTarget): Actions {
     targetKind.edit(target),
     action(rpc.backup.verifyBackups, {
       ...on(subject, "Verify", "backup verify --target"),
-      description: "Every chunk of every backup is downloaded and checked.",
-      request: () => ({ target: name }),
+      description: "Every chunk must exist. In a large target, each run downloads and checks another seventh of them.",
+      fields: { full: { label: "Download all chunks", type: "checkbox", flag: "full" } },
+      request: (v) => ({ target: name, full: !!v.full }),
       done: openJob,
     }),
     !spec?.appendOnly &&

@@ -124,6 +124,7 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
         ),
         col.meter("Used", ({ usage }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
         col.text("Replicas", (d) => d.replicas, 85),
+        col.text("Checksum errors", (d) => Number(d.disk?.checksumErrors ?? 0), 135),
         col.text("Path", (d) => d.disk?.path),
         col.tags("Only copy of", (d) => d.volumesLostOnFailure),
         col.text("Problem", (d) => d.disk?.problem),
