@@ -120,7 +120,7 @@ func observeGuest(m *catalogv1.Machine, g guestSeen, disks disksSeen) observatio
 	case record.ToSuspend(m):
 		o.state = stateSuspending
 	case longSwitchover(g):
-		o.state, o.reason = statePaused, "its live migration is finishing"
+		o.state, o.reason = statePaused, record.FinishingMigration
 	case g.isSaving() && g.longPause:
 		o.state, o.reason = statePaused, "its memory is being saved"
 	case g.isSaving():

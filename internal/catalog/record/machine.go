@@ -167,3 +167,6 @@ func PriorityRank(p argonv1.Priority) int {
 	}
 	return 0
 }
+
+// FinishingMigration is the reason in the status of a machine that a slow switchover has paused.
+const FinishingMigration = "its live migration is finishing"

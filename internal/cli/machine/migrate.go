@@ -9,6 +9,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -163,6 +164,9 @@ func migrationWaitDone(v *argonv1.Machine, id string, cancel bool) (bool, error)
 // settled reports whether a migrated machine has resumed on its new server. It also returns true if
 // the machine will never resume there, because the machine was stopped or the new server failed.
 func settled(m *argonv1.Machine) bool {
+	if s := m.GetStatus(); s.GetReason() == record.FinishingMigration && s.GetEpoch() == s.GetAssignedEpoch() {
+		return !client.ShouldRun(m)
+	}
 	return m.GetStatus().GetLastMigration().GetResumed() != nil || !client.ShouldRun(m) || !client.IsRunning(m)
 }
 

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // The CLI stops waiting for a migrated machine if its new server will never report it as resumed.
@@ -14,7 +15,10 @@ func TestSettled(t *testing.T) {
 		change func(*argonv1.Machine)
 		want   bool
 	}{
-		"about to resume":                     {func(*argonv1.Machine) {}, false},
+		"about to resume": {func(*argonv1.Machine) {}, false},
+		"paused by a slow switchover": {func(m *argonv1.Machine) {
+			m.Status.State, m.Status.Reason = argonv1.MachineState_MACHINE_STATE_PAUSED, record.FinishingMigration
+		}, false},
 		"resumed":                             {func(m *argonv1.Machine) { m.Status.LastMigration.Resumed = timestamppb.Now() }, true},
 		"stopped":                             {func(m *argonv1.Machine) { m.Status.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED }, true},
 		"restarted elsewhere":                 {func(m *argonv1.Machine) { m.Status.AssignedEpoch = 5 }, true},
