@@ -164,7 +164,8 @@ func diskEvents(was, is *argonv1.Server, unrecorded map[string]int) (events []*a
 			emit(d, argonv1.Severity_SEVERITY_INFO, "disk-added", "was added")
 		case bits.Len64(d.GetChecksumErrors()) > bits.Len64(before.GetChecksumErrors()): // one event per doubling
 			emit(d, argonv1.Severity_SEVERITY_WARNING, "disk-checksum-errors",
-				fmt.Sprintf("has returned wrong data (checksum errors: %d): replace it if the number keeps rising", d.GetChecksumErrors()))
+				fmt.Sprintf("has returned wrong data (checksum errors: %d): replace it if the number keeps rising",
+					d.GetChecksumErrors()))
 		}
 	}
 	for _, d := range was.GetDisks() {

@@ -39,7 +39,9 @@ const (
 )
 
 func (s maintenanceStep) String() string {
-	return [...]string{"rest", "forget snapshots", "record flattened", "copy base", "compact all", "compute checksums", "request scrub"}[s]
+	return [...]string{
+		"rest", "forget snapshots", "record flattened", "copy base", "compact all", "compute checksums", "request scrub",
+	}[s]
 }
 
 // nextMaintenance returns a replica's next maintenance step and the snapshots to delete. Those

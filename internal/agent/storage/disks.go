@@ -48,7 +48,8 @@ func OpenDisks(ctx context.Context, o DiskOptions) (*Disks, error) {
 	}
 	d := &Disks{host: o.Host, options: replica.Options{
 		FS: layer.OS{}, Other: o.LocalDir, ClusterID: o.ClusterID, BootID: boot,
-		ReserveBytes: host.ReservedBytes, Images: o.Images.Path, InitialIncarnation: randomIncarnation, Promises: o.Promises, Log: o.Log,
+		ReserveBytes: host.ReservedBytes, Images: o.Images.Path, InitialIncarnation: randomIncarnation,
+		Promises: o.Promises, Log: o.Log,
 	}}
 	o.Host.Claim(ctx, disks.Owner{ClusterID: o.ClusterID, ServerID: o.Server.GetMeta().GetId()}, o.Server.GetDisks())
 	all := o.Host.All()

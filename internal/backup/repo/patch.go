@@ -10,7 +10,7 @@ import (
 
 // This file keeps scattered small writes from costing a whole chunk each.
 //
-// A chunk of which few blocks have changed is stored as a patch on its last complete version, its base. A patch has all
+// A chunk with few changed blocks is stored as a patch on its last complete version, its base. A patch has all
 // blocks that differ from the base, so a restore never needs more than two objects. Signatures, as in rsync, show which
 // blocks differ without downloading the base.
 

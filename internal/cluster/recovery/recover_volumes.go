@@ -127,7 +127,7 @@ func (r *Recovery) failRestoreJobs(ctx context.Context, store *catalog.Store) er
 //
 // A replica may have regions whose stamp is newer than the generation in the backup, even within
 // the same epoch. A write with an older generation would not update such a stamp. Resyncs and
-// backups could then not tell when the region was written.
+// backups could then not determine when the region was written.
 func (r *Recovery) advanceGenerations(ctx context.Context, store *catalog.Store) error {
 	now := r.opts.Now()
 	for batch := range slices.Chunk(byName(&r.State.Volumes), volumesPerTxn) {

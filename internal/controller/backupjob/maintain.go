@@ -75,7 +75,7 @@ func (j *job) checkBackups(ctx context.Context, ids []string) (repo.VerifyResult
 	return j.repo.Verify(ctx, o)
 }
 
-// expectRecentBackups tells the repository which backups this cluster has recently written to it.
+// expectRecentBackups checks the repository's inventory against this cluster's recent backup jobs.
 func (j *job) expectRecentBackups(ctx context.Context) {
 	if !backupplan.MayWrite(j.target) {
 		return

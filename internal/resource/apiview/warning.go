@@ -151,7 +151,8 @@ func volumeWarnings(st *catalog.State, v *catalogv1.Volume) (w []Warning) {
 			record.PrefixHint(fmt.Sprintf("volume %s is %s: ", v.GetMeta().GetName(), condition), advice)))
 	}
 	if advice := driver.DamageAdvice(v); advice != nil {
-		w = append(w, About("volume-damaged", v, record.PrefixHint(fmt.Sprintf("volume %s is damaged: ", v.GetMeta().GetName()), advice)))
+		w = append(w, About("volume-damaged", v,
+			record.PrefixHint(fmt.Sprintf("volume %s is damaged: ", v.GetMeta().GetName()), advice)))
 	}
 	for _, h := range store.Warnings(st, v) {
 		w = append(w, About("volume-storage", v, h))

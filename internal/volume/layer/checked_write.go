@@ -198,7 +198,7 @@ func (c *checkedFile) repair(s span, p []byte, ifRecorded bool) (changed bool, _
 	if err != nil {
 		return false, err
 	}
-	// The checksum 0 is no evidence, because a wiped checksum file has it too.
+	// The checksum 0 proves nothing, because a wiped checksum file has it too.
 	if ifRecorded && (page.intact || s != page.span || c.sum(p) == 0 || !slices.Equal(page.sums, c.compute(s, p))) {
 		return false, nil
 	}

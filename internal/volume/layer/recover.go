@@ -20,7 +20,7 @@ import (
 // Invariant: a readable page whose checksum is not durable lies above the first SumState.Layers layers, and its region
 // is stamped with SumState.Before or later.
 
-// SumState is the part of the superblock that says which checksums are durable. The zero value describes a replica that
+// SumState is the part of the superblock that records which checksums are durable. The zero value describes a replica that
 // has no checksums.
 type SumState struct {
 	// Before is a generation. The writes of all earlier generations have durable checksums. It is Unknown if all do.

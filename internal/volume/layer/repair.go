@@ -74,7 +74,7 @@ func (f *Files) BeginScrub() { f.needsScrub.Store(false) }
 
 var zeroRegionHash = sync.OnceValue(func() [sha256.Size]byte { return sha256.Sum256(make([]byte, RegionSize)) })
 
-// Sum verifies a range, and returns a hash by which to compare it with other replicas.
+// Sum verifies a range, and returns a hash for the comparison with other replicas.
 func (f *Files) Sum(c Content, off, n int64) (wire.Sum, error) {
 	var bits [1]byte
 	if err := hasData(c.Extents, off, n, n, bits[:]); err != nil {
