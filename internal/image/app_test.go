@@ -54,7 +54,7 @@ func TestAppDisk(t *testing.T) {
 		}
 		staged.Done()
 		data, err := os.ReadFile(s.Path("a"))
-		if err != nil || !bytes.HasPrefix(data, []byte("disk of web")) || staged.Size != sector || staged.Format != AppDisk || len(left) != 1 {
+		if err != nil || !bytes.HasPrefix(data, []byte("disk of web")) || staged.Size != sector || staged.Format != AppDisk || len(left) != 2 {
 			t.Errorf("stored image is %q (error %v), staged as %+v, directory has %v", data, err, staged, left)
 		}
 	}

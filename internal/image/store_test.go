@@ -91,9 +91,13 @@ func sum(b []byte) string {
 
 func ignore(Progress) {}
 
-// onlyFiles fails the test unless the store's directory contains exactly these names.
-func onlyFiles(t *testing.T, s *Store, want ...string) {
+// onlyFiles fails the test unless the store's directory contains exactly these images and their checksums.
+func onlyFiles(t *testing.T, s *Store, images ...string) {
 	t.Helper()
+	var want []string
+	for _, name := range images {
+		want = append(want, name, name+".sums")
+	}
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		t.Fatal(err)
