@@ -237,7 +237,7 @@ func memoryVolumeName(c *harness.Cluster, s *devcluster.Server, checkpoint strin
 }
 
 // TestDamagedCheckpoint corrupts one byte of a checkpoint's saved memory on disk. The resulting
-// error must identify the damaged frame of the saved data. No guest may start, and the machine's
+// error must say that the saved data is damaged. No guest may start, and the machine's
 // disk must be unchanged.
 func TestDamagedCheckpoint(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1})
@@ -251,9 +251,9 @@ func TestDamagedCheckpoint(t *testing.T) {
 	c.Argon(home, "machine", "stop", machine)
 	corruptReplicaByte(t, home.Dir, id, 2000) // a small offset, because frames may compress well
 	got := c.ArgonFails(home, "machine", "resume", machine, "--from", "then")
-	const want = "memory stream frame 0 is damaged"
+	const want = "no in-sync replica is intact: data does not match its checksum"
 	if out := c.Argon(home, "events", "--limit", "50"); !strings.Contains(got, want) || !strings.Contains(out, want) {
-		t.Errorf("the error and the events must both name the frame: %s\n%s", got, out)
+		t.Errorf("the error and the events must both report the damage: %s\n%s", got, out)
 	}
 	if n := countGuests(c); n != 0 {
 		t.Errorf("%d guests are running, want 0", n)

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	device "github.com/argon-cluster/argon/internal/volume"
 )
 
 // This file resumes machines from checkpoints.
@@ -81,7 +82,7 @@ func (cp *checkpoints) withMemory(
 			},
 		})
 	}
-	if errors.Is(err, checkpoint.ErrDamaged) || errors.Is(err, checkpoint.ErrVersion) {
+	if errors.Is(err, checkpoint.ErrDamaged) || errors.Is(err, device.ErrDamaged) || errors.Is(err, checkpoint.ErrVersion) {
 		return unusableError{fmt.Errorf("checkpoint %s: %w", c.GetMeta().GetName(), err)}
 	}
 	return err
