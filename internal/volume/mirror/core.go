@@ -429,6 +429,7 @@ func (c *Core) tryOpen() {
 			p.role, p.incarnation = member, ch.keep[i].Incarnation
 		case c.inSet(p.id):
 			p.role = leaving
+			c.startMissedLog(p)
 			p.reason = "may differ from the source after the previous primary stopped"
 			if p.session == 0 {
 				p.reason = "did not respond when the volume was attached"

@@ -77,16 +77,19 @@ func (c *Core) readAround(o *op) {
 		c.salvage(o)
 		return
 	}
-	// The resync is about to overwrite what may be the last good copy (D2). That copy may also be stale, so each
-	// in-sync replica accepts only the pages that match its checksums.
+	// The resync is about to overwrite what may be the last good copy (D2). That copy may have unacknowledged
+	// writes, so each in-sync replica accepts only the pages that match its checksums.
 	old := &op{verb: wire.Salvage, to: targetOnly, target: o.target, run: o.run, off: o.off, len: o.len, data: make([]byte, o.len)}
 	old.then = func(*op) {
 		if old.succeeded == 0 || !o.current() {
 			c.salvage(o)
 			return
 		}
+		if !c.breaks(BreakRepairStale) {
+			o.target.hideStale(c.marker, old.data, o.off)
+		}
 		c.start(&op{
-			verb: wire.Repair, to: damagedMembers, damaged: o.damaged, ifRecorded: true,
+			verb: wire.Repair, to: damagedMembers, damaged: o.damaged, ifRecorded: !c.breaks(BreakRepairStale),
 			snapshot: o.snapshot, off: o.off, len: o.len, data: old.data,
 			then: func(repair *op) {
 				o.err = repair.err // The resync must try again.

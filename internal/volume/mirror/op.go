@@ -284,7 +284,7 @@ func (c *Core) send(o *op, p *peer) {
 		e.Base = o.target.copy.startBase()
 	case o.verb == wire.Salvage:
 		e.Base = wire.WithMarkers
-	case o.ifRecorded && !c.breaks(BreakRepairStale):
+	case o.ifRecorded:
 		e.Base = wire.IfRecorded
 	}
 	if o.each != nil {
@@ -354,6 +354,7 @@ func (c *Core) settle(o *op) {
 		delete(c.noted, "volume-full")
 	}
 	if o.changes() || o.req != nil && o.err == nil {
+		c.logMissed(o)
 		c.recheck(0, o.off, o.len)
 	}
 	if o.then != nil {

@@ -59,7 +59,8 @@ type peer struct {
 	failed      bool
 	reason      string
 
-	lag lag
+	lag    lag
+	missed missedLog
 
 	// The retiring field is true if the volume's record asks for the replica to leave the in-sync
 	// set.
@@ -351,6 +352,7 @@ func (c *Core) markDiskFailed(p *peer, what string, err error) {
 // commits it.
 func (c *Core) leave(p *peer, reason string) {
 	p.role, p.reason, p.caughtUp, p.copy = leaving, reason, false, nil
+	c.startMissedLog(p)
 	p.run++
 	c.barrier, c.flushed = nil, false
 	if !c.inSet(p.id) && c.proposed == nil {

@@ -129,7 +129,7 @@ func (c *Core) adoptSet() {
 		in := c.inSet(p.id)
 		switch {
 		case in && p.role == joining:
-			p.role, p.copy = member, nil
+			p.role, p.copy, p.missed = member, nil, missedLog{}
 			c.counters.Entered++
 			c.recheckAll()
 			delete(c.noted, "resync-started"+fmt.Sprint(p.id))
