@@ -246,9 +246,20 @@ func (f *Files) openLayers(sb Superblock, low *lazyBase) error {
 		err = f.loadLayer(c, i, g)
 		writes += layers[i].table.writes(true)
 	}
-	if err != nil || f.damaged > 0 || writes >= sums.TableWrites {
+	if err != nil || f.damaged > 0 {
 		return err
 	}
+	if writes < sums.TableWrites {
+		return f.distrustTables(c)
+	}
+	for i := 0; err == nil && i < len(layers); i++ {
+		err = layers[i].table.equalize()
+	}
+	return err
+}
+
+// distrustTables deals with tables that have gone back in time.
+func (f *Files) distrustTables(c *chain) error {
 	f.damaged++
 	if c.where != nil {
 		f.lost = true

@@ -70,6 +70,7 @@ func parseSequence(n uint64) sequence {
 type pairState struct {
 	seq         uint64
 	provisional bool // some sectors are valid only in this boot
+	unequal     bool // the copies differ
 	damaged     int  // number of damaged sectors
 }
 

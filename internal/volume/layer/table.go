@@ -1,6 +1,7 @@
 package layer
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -36,6 +37,8 @@ type table struct {
 	// provisional is the set of table pages that have been written but not yet synced. It is
 	// guarded by the commit lock.
 	provisional map[int]bool
+	// unequal lists the pages whose copies load has found to differ.
+	unequal []int
 	// unsynced holds the other pages that the current change has written.
 	unsynced map[int][]byte
 
@@ -88,10 +91,29 @@ func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 		t.seqs[page], t.hashes[page] = state.seq, hashRows(rows)
 		if state.provisional {
 			t.provisional[page] = true
+		} else if state.unequal {
+			t.unequal = append(t.unequal, page)
 		}
 		t.each(page, rows, func(region int, r row) bool { found(region, r); return true })
 	}
 	return damaged, nil
+}
+
+// equalize rewrites the pages whose copies differ. A power failure can leave a sector's current rows in only one copy, even
+// in the one that the next provisional write replaces.
+func (t *table) equalize() error {
+	const pagesPerSync = 1024
+	for pages := range slices.Chunk(t.unequal, pagesPerSync) {
+		var marks []mark
+		for _, page := range pages {
+			marks = append(marks, mark{region: page * rowsPerPage})
+		}
+		if err := t.apply(marks); err != nil && !IsFull(err) {
+			return err
+		}
+	}
+	t.unequal = nil
+	return nil
 }
 
 // rows calls the callback with each region's row, starting at the given region, until the callback
@@ -137,7 +159,9 @@ func (t *table) readPage(page int, upTo uint64) (rows []row, state pairState, er
 		return nil, state, fmt.Errorf("read layer table page %d: %w", page, err)
 	}
 	rows = make([]row, rowsPerPage)
-	return rows, parsePair(pair, page, upTo, t.boot(), rows), nil
+	state = parsePair(pair, page, upTo, t.boot(), rows)
+	state.unequal = !bytes.Equal(pair[:BlockSize], pair[BlockSize:])
+	return rows, state, nil
 }
 
 // holdsNothing reports whether the layer holds no blocks.

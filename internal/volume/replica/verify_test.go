@@ -270,3 +270,27 @@ func TestWipedTableIsDetected(t *testing.T) {
 		t.Errorf("health after a restart = %v", info.Health)
 	}
 }
+
+// A power failure tears the write of a table page, and a second one discards the provisional page that follows.
+func TestTornTablePageKeepsFlushedWrites(t *testing.T) {
+	d := newDisk(t)
+	s := d.openSession("v", 1)
+	d.must(s.Snapshot(1, 2))
+	d.write(s, 0, 'a', 2)
+	d.must(s.Flush())
+	table, pair := d.file("layer-00000001.table"), make([]byte, 8192)
+	_, err := table.ReadAt(pair, 0)
+	d.must(err)
+	d.write(s, 128<<10, 'b', 2)
+	d.must(s.Flush())
+	// The second flush has reached only the later sectors of copy 0, and the duplicate of the first flush is lost too.
+	_, err = table.WriteAt(pair[4096:], 4096)
+	d.must(errors.Join(err, table.Punch(0, 512), table.Sync()))
+	d.powerCut()
+	d.write(d.openSession("v", 2), 256<<10, 'c', 2)
+	d.must(table.Sync()) // The kernel writes the provisional page back.
+	d.powerCut()
+	if !d.holds(d.openSession("v", 3), 0, 'a') {
+		t.Error("a flushed write is lost")
+	}
+}
