@@ -474,7 +474,7 @@ func TestRemoveAndNames(t *testing.T) {
 
 func TestOpeningCleansUp(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{".part-123", "A.raw"} {
+	for _, name := range []string{".part-123", "A.raw", "A.raw.sums", "removed.raw.sums"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}

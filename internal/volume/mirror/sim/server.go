@@ -379,6 +379,9 @@ func (c *conn) execute(e mirror.Effect, buf []byte) (info wire.Info, err error) 
 	m := e.Message
 	m.Data = buf
 	info, err = c.sess.Do(&m)
+	if c.server.corrupted == ".table" && wire.StatusOf(err) == wire.Broken {
+		c.server.diskBroken = true // The replica no longer knows where its blocks are.
+	}
 	if errors.Is(err, volume.ErrDamaged) && !c.h.w.corruptionInjected {
 		c.h.w.fail("false checksum mismatch on %s: %w", c.server.name, err)
 	}
