@@ -26,7 +26,7 @@ WEB_MODULES := web/node_modules/.package-lock.json
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
 GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-common \
 	/usr/lib/grub/i386-pc/boot.img=grub-pc-bin xz=xz-utils
-TEST_NEEDS  := nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables iptables-legacy=iptables \
+TEST_NEEDS  := cryptsetup=cryptsetup-bin nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables iptables-legacy=iptables \
 	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
 	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc catatonit=catatonit busybox=busybox-static \
 	mkfs.vfat=dosfstools mcopy=mtools mkntfs=ntfs-3g vgcreate=lvm2 /lib/systemd/systemd-networkd=systemd sshd=openssh-server

@@ -37,7 +37,7 @@ cat >"$root/DEBIAN/control" <<-CONTROL
 	Section: admin
 	Priority: optional
 	Depends: iproute2
-	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs, grub-common, smartmontools, swtpm
+	Recommends: $qemu, qemu-utils, runc, catatonit, e2fsprogs, xfsprogs, grub-common, smartmontools, swtpm, cryptsetup-bin
 	Suggests: nfs-ganesha-vfs
 	Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 	Description: makes a set of Linux servers one machine

@@ -517,7 +517,7 @@ func (s *fakeSpace) Measure() (*argonv1.Usage, error) {
 	return &argonv1.Usage{FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib, ReserveBytes: gib, Disks: []*argonv1.DiskUsage{{Name: "main", FreeBytes: 50*gib - s.used, TotalBytes: 100 * gib}}}, nil
 }
 
-func (s *fakeSpace) Retire(string) error { return nil }
+func (s *fakeSpace) Retire(string, bool) error { return nil }
 
 func (s *fakeSpace) Disks() []*argonv1.Disk {
 	s.mu.Lock()

@@ -18,6 +18,17 @@ const (
 	ComposeProjectLabel = "compose.project"
 	// ComposeVolumeLabel identifies a Compose volume, which can be a volume or a share.
 	ComposeVolumeLabel = "compose.volume"
+	// ComposeBindLabel marks a volume or a share that replaces a bind mount. Its value is one of the following.
+	ComposeBindLabel = "compose.bind"
+)
+
+// These values say what a bind-mounted directory held when it was last applied.
+const (
+	BindEmpty = "empty"
+	// BindConfigs is for small text files, which are mounted over the volume.
+	BindConfigs = "configs"
+	// BindData is for other files, which are copied into the volume once.
+	BindData = "data"
 )
 
 // ConvertedSuffix ends the name of a generated file, whose line numbers mean nothing to the user.
@@ -93,6 +104,23 @@ func (p *State) checkComposeStorage(d *Document) error {
 	return nil
 }
 
+// settleBind keeps a bind mount's volume from switching to or from BindData. The switch would not copy the data, or
+// would cover it with outdated files. The local directory of a copy may be emptied, and the document then gets the old label.
+func (p *State) settleBind(d *Document) error {
+	had, labels := p.meta[d.Object].GetLabels(), d.Request.GetMeta().GetLabels()
+	switch was, is := had[ComposeBindLabel], labels[ComposeBindLabel]; {
+	case had[ComposeVolumeLabel] == "":
+	case was == BindData && is == BindEmpty:
+		labels[ComposeBindLabel] = BindData
+	case was == BindData && is == BindConfigs:
+		return errors.New("it is a copy of its local directory, whose remaining files would hide newer ones: remove those files")
+	case was != BindData && is == BindData:
+		return errors.New("its local directory now has binary, large or many files, which are copied only to a new volume: " +
+			"remove those files, or rename the directory to start with a new volume")
+	}
+	return nil
+}
+
 // composeOrphans returns the resources of the documents' Compose projects that the
 // documents no longer define.
 func (p *State) composeOrphans(desired []*Document) (orphans []resource.Object) {
@@ -102,7 +130,8 @@ func (p *State) composeOrphans(desired []*Document) (orphans []resource.Object) 
 	}
 	for key, meta := range p.meta {
 		project := meta.GetLabels()[ComposeProjectLabel]
-		if project != "" && projects[project] && !declared[key] && !slices.Contains(meta.GetInheritedLabels(), ComposeProjectLabel) {
+		implied := isImageVolume(meta) || slices.Contains(meta.GetInheritedLabels(), ComposeProjectLabel)
+		if project != "" && projects[project] && !declared[key] && !implied {
 			orphans = append(orphans, key)
 		}
 	}

@@ -130,6 +130,9 @@ func (p pruner) matches(key resource.Object) bool {
 	if meta == nil || p.declared[key] || key.Kind == catalog.KindVolume && p.state.ownerOf(key.Name) != "" {
 		return false
 	}
+	if isImageVolume(meta) && !p.delete { // No document ever defines it.
+		return false
+	}
 	inScope := p.state.project == "" || !kindNamed(key.Kind).clusterWide()
 	return p.deleted[key] || inScope && len(p.selector) > 0 && resource.HasLabels(meta.GetLabels(), p.selector)
 }
@@ -165,6 +168,8 @@ func (p pruner) exemption(key resource.Object) string {
 		return fmt.Sprintf("it inherited the label %s when it was cloned", label)
 	case p.keepData && kindNamed(key.Kind).GetHoldsData():
 		return "it holds data"
+	case p.state.meta[key].GetLabels()[ComposeBindLabel] != "" && !p.deleted[key]:
+		return "it replaces a bind mount, and must be removed individually"
 	case p.state.usedElsewhere[key]:
 		return "another project uses it"
 	case kindNamed(key.Kind).GetNeverPruned():

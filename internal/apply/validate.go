@@ -31,7 +31,10 @@ func (p *State) checkDocument(d *Document) error {
 	for _, f := range d.setFields(schema.IsInputOnly) {
 		return fmt.Errorf("a document cannot contain %s, which applies to a single request", f.Path)
 	}
-	return cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d))
+	if err := cmp.Or(p.checkComposeOwner(d), p.checkComposeStorage(d)); err != nil {
+		return err
+	}
+	return p.settleBind(d)
 }
 
 // dryRun validates the steps against the state that the earlier steps would leave. After a step whose effect it cannot

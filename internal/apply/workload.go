@@ -153,3 +153,5 @@ func (p *State) remainingProblems(documents []*Document, steps []Step) (warnings
 	}
 	return warnings
 }
+
+func isImageVolume(meta *argonv1.Meta) bool { return meta.GetLabels()[appplan.ImageVolumeLabel] != "" }

@@ -34,10 +34,14 @@ type migration struct {
 var migrations = [...]migration{
 	{KindTask, useStandardMethods},
 	{}, // PatchedBackupsSchema converts nothing.
+	{}, // Nor does EncryptionSchema.
 }
 
 // PatchedBackupsSchema is the first version whose binaries all read backups with patches.
 const PatchedBackupsSchema = 5
+
+// EncryptionSchema is the first version whose binaries all unlock disks, and keep volumes on encrypted ones.
+const EncryptionSchema = 6
 
 // useStandardMethods lets the leader follow the tasks that former RPCs have started.
 func useStandardMethods(r Record) {

@@ -134,6 +134,26 @@ func projectGuards(project string) []guard {
 	return []guard{{key: nameKey(KindProject, project), present: true, refused: conflict}}
 }
 
+// RequireProject makes the transaction fail if the settings of the selected project differ from those in st.
+func (x *Txn) RequireProject(st *State) *Txn {
+	name := record.ProjectName(st.Project())
+	g := guard{key: nameKey(KindProject, name), refused: conflict} // The default project has no record at first.
+	if meta := Named(&st.Projects, name).GetMeta(); meta.GetRevision() != 0 {
+		g.key, g.revision = projects.key(meta.GetId()), meta.GetRevision()
+	}
+	x.changes = append(x.changes, change{what: "project " + name, guards: []guard{g}})
+	return x
+}
+
+// RequireNoNew makes the transaction fail if the selected project has gained a record of a kind since st was read. For the
+// default project, whose names have no prefix, the records of all projects count.
+func (x *Txn) RequireNoNew(st *State, kind string) *Txn {
+	g := noKeyUnder(nameKey(kind, record.Qualify(st.Project(), "")))
+	g.revision = st.Revision
+	x.changes = append(x.changes, change{what: "the project", guards: []guard{g}})
+	return x
+}
+
 // projectClaims prevents the removal of a project in which a record was created concurrently.
 func projectClaims() claims[*catalogv1.Project] {
 	return claims[*catalogv1.Project]{contents: func(p *catalogv1.Project) (prefixes []string) {

@@ -264,7 +264,8 @@ type guard struct {
 	// present requires only that the key exists, regardless of its revision and its possibly large
 	// value.
 	present bool
-	// emptyTo, if set, requires that no key exists from the guard's key up to this one, exclusively.
+	// emptyTo, if set, requires that no key exists from the guard's key up to this one, exclusively, except
+	// those that were created up to the revision.
 	emptyTo string
 	// refused returns the error to report if this precondition fails. Its argument is the key's
 	// actual value, or nil if the key does not exist.
@@ -274,7 +275,7 @@ type guard struct {
 func (g guard) compare() clientv3.Cmp {
 	switch {
 	case g.emptyTo != "":
-		return clientv3.Compare(clientv3.CreateRevision(g.key), "=", 0).WithRange(g.emptyTo)
+		return clientv3.Compare(clientv3.CreateRevision(g.key), "<", g.revision+1).WithRange(g.emptyTo)
 	case g.present:
 		return clientv3.Compare(clientv3.ModRevision(g.key), ">", 0)
 	case g.orEarlier:
@@ -288,6 +289,8 @@ func (g guard) compare() clientv3.Cmp {
 // read returns the operation that fetches the key to diagnose a failed comparison.
 func (g guard) read() clientv3.Op {
 	switch {
+	case g.emptyTo != "" && g.revision > 0:
+		return clientv3.OpGet(g.key, clientv3.WithRange(g.emptyTo), clientv3.WithLimit(1), clientv3.WithMinCreateRev(g.revision+1))
 	case g.emptyTo != "":
 		return clientv3.OpGet(g.key, clientv3.WithRange(g.emptyTo), clientv3.WithLimit(1), clientv3.WithKeysOnly())
 	case g.present:
@@ -300,6 +303,8 @@ func (g guard) read() clientv3.Op {
 // equivalent of the comparison that guard.compare sends to etcd.
 func (g guard) holds(found *mvccpb.KeyValue) bool {
 	switch {
+	case g.emptyTo != "":
+		return found == nil
 	case g.present:
 		return found != nil
 	case g.orEarlier:

@@ -69,7 +69,7 @@ func (a *applyTester) applyTwice(text string) error {
 	}
 	sess := &session.Session{Out: io.Discard, Err: io.Discard}
 	wait, noPruning := cliflag.Wait{NoWait: true}, func() error { return nil }
-	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, wait, noPruning); err != nil {
+	if err := applycmd.Execute(ctx, sess, a.client, req.GetFiles(), plan, nil, wait, noPruning); err != nil {
 		return err
 	}
 	if again, err := a.client.Documents.PlanApply(ctx, req); err != nil || len(again.GetSteps()) > 0 {

@@ -125,7 +125,7 @@ func (s *apiServer) addFixtures() {
 		s.must(store.Servers.Create(ctx, &argonv1.Server{
 			Meta: &argonv1.Meta{Id: name, Name: name, Labels: map[string]string{"key": "value"}}, Roles: record.AllRoles(), Address: "127.0.0.1", Zone: "sample",
 			Capacity: &argonv1.Resources{Cpus: 64, MemoryBytes: 1 << 40, DiskBytes: 1 << 44, LargestFileBytes: 1 << 44},
-			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample"}}, Bridges: []string{"br0", "sample"}, Nics: []*argonv1.HostNic{{Name: "eth0"}},
+			Disks:    []*argonv1.Disk{{Name: "main", Class: "sample", Encrypted: true}}, Bridges: []string{"br0", "sample"}, Nics: []*argonv1.HostNic{{Name: "eth0"}},
 			Capabilities: []argonv1.Capability{record.CapNetworks, record.CapVLANs, record.CapContainers, record.CapTPM, record.CapNFSServer, record.CapNFSClient}, Encryption: &argonv1.Encryption{},
 		}))
 		s.must(store.PutLease(ctx, 0, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))

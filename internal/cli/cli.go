@@ -29,6 +29,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cluster"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/cp"
 	"github.com/argon-cluster/argon/internal/cli/dev"
 	"github.com/argon-cluster/argon/internal/cli/devicepool"
 	"github.com/argon-cluster/argon/internal/cli/disk"
@@ -118,7 +119,7 @@ several), or to a remote cluster after "argon login".`,
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess),
 		registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess),
 		checkpoint.NewCommand(sess), backup.NewCommand(sess),
-		app.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
+		app.NewCommand(sess), cp.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
 		apply.NewEditCommand(sess), apply.NewExplainCommand(sess), apply.NewWaitCommand(sess),
 		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
@@ -134,7 +135,7 @@ several), or to a remote cluster after "argon login".`,
 		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(),
-		helper.NewShimCommand(sess), helper.NewSetupCommand(sess))
+		helper.NewShimCommand(sess), helper.NewSetupCommand(sess), helper.NewFileToolCommand(sess))
 	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess),
 		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)

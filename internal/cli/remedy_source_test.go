@@ -24,6 +24,7 @@ var commandsAllowed = map[string]string{
 	"cluster/secret/secret.go":      "input of a hash",
 	"resource/support/bundle.go":    "README of the support bundle",
 	"daemon/start.go":               "status line of the systemd unit",
+	"host/install/encrypt.go":       "runs in the CLI's process",
 	"host/install/install.go":       "runs in the CLI's process",
 	"image/vmimport/incus.go":       "runs in the CLI's process",
 	"image/vmimport/ovf.go":         "runs in the CLI's process",

@@ -14,7 +14,6 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -156,78 +155,59 @@ func (m *mirroredVolume) promote(id uint32) {
 	})))
 }
 
+// rebuild does what the leader does once both replicas have reported.
+func (m *mirroredVolume) rebuild() {
+	m.t.Helper()
+	var survey mirror.Survey
+	for id, r := range m.replicas {
+		survey.Reports = append(survey.Reports, mirror.Report{FoundReplica: r.Report(), ServerID: fmt.Sprint("s", id)})
+	}
+	mustSucceed(m.t, errorOf(m.UpdateVolume(m.t.Context(), m.id, func(v *catalogv1.Volume) error {
+		if _, err := mirror.Take(v, volume.Primary{}, time.Now()); err == nil {
+			return errors.New("the volume can be attached before its record is rebuilt")
+		}
+		survey.Rebuild(v, *survey.Judge(v).Source, time.Now())
+		return nil
+	})))
+}
+
 // TestRestoreWithStaleInSyncSet restores a catalog backup that was taken before a replica left the
-// in-sync set. The restored catalog therefore wrongly lists that replica as in sync. The two
-// replicas must end up identical, regardless of which one becomes the resync source.
+// in-sync set. Both replicas must end up with the write that only one of them had.
 func TestRestoreWithStaleInSyncSet(t *testing.T) {
 	t.Parallel()
-	written, lost := bytes.Repeat([]byte{1}, layer.RegionSize), make([]byte, layer.RegionSize)
-	type testCase struct {
-		name                  string
-		unreachable, promoted uint32
-		want                  []byte
-	}
+	written := bytes.Repeat([]byte{1}, layer.RegionSize)
 	s := newTestCluster(t).first()
-	volumes := map[*mirroredVolume]testCase{}
-	var detached []*mirroredVolume
-	for _, atBackup := range []string{"new", "detached", "attached"} {
-		for _, tt := range []testCase{
-			{"current-first", staleReplica, noReplica, written},
-			{"current-promoted", noReplica, currentReplica, written},
-			// In these cases, the write that the stale replica missed is lost. That limitation is
-			// described under "Restoring an older catalog" in docs/internals/replication.md.
-			{"stale-first", currentReplica, noReplica, lost},
-			{"both-reachable", noReplica, noReplica, lost},
-		} {
-			m := newMirroredVolume(t, s, atBackup+"-"+tt.name)
-			volumes[m] = tt
-			if atBackup != "new" {
-				m.attach(noReplica)
-			}
-			if atBackup == "detached" {
-				m.detach()
-			}
-			if atBackup != "attached" {
-				detached = append(detached, m)
-			}
-		}
-	}
+	fresh, detached, attached := newMirroredVolume(t, s, "new"), newMirroredVolume(t, s, "detached"), newMirroredVolume(t, s, "attached")
+	volumes := []*mirroredVolume{fresh, detached, attached}
+	attached.attach(noReplica)
+	detached.attach(noReplica)
+	detached.detach()
 	file := filepath.Join(t.TempDir(), "backup")
 	s.backup(file)
-	for _, m := range detached {
-		m.attach(noReplica)
-	}
-	for m := range volumes {
+	fresh.attach(noReplica)
+	detached.attach(noReplica)
+	for _, m := range volumes {
 		m.writeWithoutStaleReplica(written)
 	}
 	s.down()
 	r, err := recovery.PrepareRecovery(t.Context(), recovery.RecoverOptions{Dir: s.options.Dir, File: file})
 	mustSucceed(t, err)
-	if losses := strings.Join(r.Losses(), "\n"); !strings.Contains(losses, "may overwrite newer replicas") {
+	if losses := strings.Join(r.Losses(), "\n"); !strings.Contains(losses, "each volume waits") {
 		t.Errorf("the restore does not warn of stale replicas:\n%s", losses)
 	}
 	mustSucceed(t, r.Close())
 	s.recover(file)
 
-	for m, tt := range volumes {
-		if v, err := m.GetVolume(t.Context(), m.id); err != nil || !record.JustRestored(v) {
-			t.Errorf("%s is not recognised as restored: %v, %v", m.id, v, err)
-		}
-		if tt.promoted != noReplica {
-			m.promote(tt.promoted)
-		}
-		m.attach(tt.unreachable)
-	}
-	for m, tt := range volumes {
-		if tt.promoted != noReplica {
-			m.await(m.resynced)
-		}
+	for _, m := range volumes {
+		m.rebuild()
+		m.attach(noReplica)
+		m.await(m.resynced)
 		m.detach()
 		for id := range m.replicas {
 			got := make([]byte, len(written))
 			mustSucceed(t, m.session(id).ReadAt(got, 0))
-			if !bytes.Equal(got, tt.want) {
-				t.Errorf("%s: in-sync replica %d holds %d, want %d", m.id, id, got[0], tt.want[0])
+			if !bytes.Equal(got, written) {
+				t.Errorf("%s: in-sync replica %d holds %d, want %d", m.id, id, got[0], written[0])
 			}
 		}
 	}
@@ -239,6 +219,7 @@ func TestRecoveryEndsRestores(t *testing.T) {
 	s := newTestCluster(t).first()
 	m, file := newMirroredVolume(t, s, "restoring"), filepath.Join(t.TempDir(), "backup")
 	mustSucceed(t, errorOf(m.UpdateVolume(t.Context(), m.id, func(v *catalogv1.Volume) error {
+		v.TemporaryFor = &argonv1.DaemonRun{ServerId: "s1"}
 		v.BackupJobId, v.Restore = "job", &argonv1.VolumeRestore{Blob: &argonv1.BackupBlob{SizeBytes: v.GetSizeBytes()}}
 		return nil
 	})))
@@ -246,7 +227,7 @@ func TestRecoveryEndsRestores(t *testing.T) {
 	s.down()
 	s.recover(file)
 	v, err := m.GetVolume(t.Context(), m.id)
-	if err != nil || v.GetRestore() != nil || v.GetBackupJobId() != "" || len(v.GetLostRanges()) != 1 || v.GetHistoryId() == 0 {
+	if err != nil || v.GetRestore() != nil || v.GetBackupJobId() != "" || v.GetTemporaryFor() != nil || len(v.GetLostRanges()) != 1 || v.GetHistoryId() == 0 {
 		t.Errorf("volume = %v, %v; want it kept, with lost ranges and a new history", v, err)
 	}
 	m.promote(currentReplica)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/cluster/recovery"
@@ -350,4 +352,39 @@ func listing(t *testing.T, dir string) string {
 		t.Fatal(err)
 	}
 	return strings.Join(all, "\n")
+}
+
+// A server can rejoin with a certificate from a CA that is newer than the backup, but only once, and only its own cluster.
+func TestRejoinAfterSecondRestore(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t)
+	a, b, stranger := w.first(), w.join(), newTestCluster(t).first()
+	w.waitVoters(a, a)
+	b.down()
+	stranger.down()
+	backup := filepath.Join(t.TempDir(), "backup")
+	a.backup(backup)
+	twin := testServer{w: w}
+	for round := range 2 {
+		twin.options.Dir = t.TempDir()
+		if err := os.CopyFS(twin.options.Dir, os.DirFS(b.options.Dir)); err != nil {
+			t.Fatal(err)
+		}
+		a.down()
+		if a.recover(backup); round > 0 {
+			restricted := a.token(time.Hour, record.RoleStore)
+			_, _, err := recovery.Rejoin(t.Context(), b.options.Dir, a.options.Address, restricted, "", time.Now())
+			if !strings.Contains(fmt.Sprint(err), "must allow the vote role") {
+				t.Errorf("rejoin with a restricted token: %v", err)
+			}
+		}
+		if err := b.rejoin(a); err != nil {
+			t.Fatal(err)
+		}
+		for s, want := range map[*testServer]string{&twin: "already rejoined", stranger: "not a member"} {
+			if err := s.rejoin(a); !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		}
+	}
 }

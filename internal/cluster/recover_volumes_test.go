@@ -39,6 +39,9 @@ func TestRestoreOfAttachedVolumeKeepsChecksumsValid(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 	for restores := range 3 {
 		v, err := s.member.Store().Volumes.Update(t.Context(), "v", func(v *catalogv1.Volume) error {
+			if v.GetRecovery() != nil {
+				mirror.Survey{}.Rebuild(v, mirror.Report{FoundReplica: r.Report(), ServerID: s.member.ID()}, time.Now())
+			}
 			return errorOf(mirror.Take(v, volume.Primary{ServerID: s.member.ID()}, time.Now()))
 		})
 		mustSucceed(t, err)

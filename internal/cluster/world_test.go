@@ -323,9 +323,9 @@ func (s *testServer) settle() {
 	})
 }
 
-func (s *testServer) token(ttl time.Duration) string {
+func (s *testServer) token(ttl time.Duration, roles ...argonv1.Role) string {
 	s.w.t.Helper()
-	text, _, err := s.member.Admission.CreateToken(s.w.t.Context(), 1, ttl)
+	text, _, err := s.member.Admission.CreateToken(s.w.t.Context(), 1, ttl, roles...)
 	if err != nil {
 		s.w.t.Fatal(err)
 	}

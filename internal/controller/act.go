@@ -141,6 +141,9 @@ func (o Options) commit(ctx context.Context, actions ...Action) error {
 	for _, a := range actions {
 		for _, rec := range a.Create {
 			txn.Create(rec)
+			if v, ok := rec.(*catalogv1.Volume); ok && a.base != nil { // The project may have started to require encryption.
+				txn.RequireProject(a.base.InProjectOf(v))
+			}
 		}
 		for _, rec := range a.Put {
 			if m, ok := rec.(*catalogv1.Machine); ok && a.replaced != nil && m.GetMeta().GetId() == a.replaced.GetMeta().GetId() {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -235,8 +236,11 @@ func (p *Planner) createInstance(app *catalogv1.App, place appplan.Slot) (proble
 // volumeFor builds the record of a volume for an app instance. An instance must run where its local
 // volumes are, so the local volumes of different instances are spread across servers.
 func (p *Planner) volumeFor(app *catalogv1.App, want *argonv1.AppVolume, place appplan.Slot) (*catalogv1.Volume, error) {
-	v := appplan.NewVolume(p.st, want, place.Number)
+	v := appplan.NewVolume(p.st.InProjectOf(app), want, place.Number)
 	v.Meta.Id, v.Meta.Project, v.Meta.Created = catalog.NewID(), app.GetMeta().GetProject(), timestamppb.New(p.now)
+	if labels := appplan.ImageVolumeLabels(app); appplan.IsImageVolume(want) && len(labels) <= resource.MaxLabels {
+		v.Meta.Labels = labels
+	}
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
 		if record.External(v) {
 			v.Store, v.StoreName = driver.Engine(driver.MirrorName)
@@ -245,13 +249,17 @@ func (p *Planner) volumeFor(app *catalogv1.App, want *argonv1.AppVolume, place a
 		proto.Merge(storage, v.GetStorage())
 		v.Storage = storage
 	}
-	if store := catalog.Named(&p.st.Stores, v.GetStoreName()); record.External(v) && (store == nil || store.GetRemoving()) {
+	switch store := catalog.Named(&p.st.Stores, v.GetStoreName()); {
+	case !record.External(v):
+	case store == nil || store.GetRemoving():
 		return nil, fmt.Errorf("store %s does not exist", v.GetStoreName())
+	case v.GetStorage().GetEncrypted() && !driver.StoreEncrypted(store):
+		return nil, fmt.Errorf("store %s is not encrypted", v.GetStoreName())
 	}
 	choose := func() ([]string, error) {
 		replicas := placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}
 		if want.GetLocal() {
-			replicas.Never = p.excludedServers(app, place)
+			replicas.Never, replicas.OnlyMain = p.excludedServers(app, place), true
 		}
 		servers, err := p.ledger.PlaceReplicas(replicas)
 		if len(servers) == 0 && want.GetLocal() && place.ServerID == "" { // sharing a server is better than having no volume

@@ -9,6 +9,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestReplicas(t *testing.T) {
@@ -63,6 +64,16 @@ func TestReplicas(t *testing.T) {
 			want:   []string{"a:in", "b:gone", "c:in"},
 		},
 		{
+			name: "surplus: remove the replica whose files are missing",
+			cluster: func() (fixture, *catalogv1.Volume) {
+				f := newFixture("a", "b")
+				v := f.volume("v", 1, "a:in", "b:in")
+				v.Replicas[0].Reason = record.ReasonMissing
+				return f, v
+			},
+			want: []string{"a:gone", "b:in"},
+		},
+		{
 			name: "old replica returned first: remove the new one",
 			cluster: func() (fixture, *catalogv1.Volume) {
 				f := newFixture("a", "b", "c")
@@ -88,6 +99,24 @@ func TestReplicas(t *testing.T) {
 				return f, v
 			},
 			want: []string{"a:in", "b:in", "c:leaves"},
+		},
+		{
+			name: "surplus before a scrub has verified the others: no change",
+			cluster: func() (fixture, *catalogv1.Volume) {
+				f := newFixture("a", "b")
+				v := f.volume("v", 1, "a:in", "b:in")
+				record.RequestScrub(v)
+				return f, v
+			},
+		},
+		{
+			name: "surplus that differs from the others: no change",
+			cluster: func() (fixture, *catalogv1.Volume) {
+				f := newFixture("a", "b")
+				v := f.volume("v", 1, "a:in", "b:in")
+				v.Scrub = &argonv1.Scrub{Requested: 1, Finished: 1, Unresolved: 1}
+				return f, v
+			},
 		},
 		{
 			name: "surplus after a crash: no change",

@@ -98,6 +98,7 @@ type components struct {
 	peers     *peer.Clients
 	mirror    *mirror.Store
 	rbd       *rbd.Store
+	local     *local.Store
 	mounts    *hostmount.Table
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
@@ -199,6 +200,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		return nil, errors.Join(err, m.replicas.Close())
 	}
 	m.rbd = s.newRBD(m, meeting)
+	m.local = files
 	stores := volume.NewRegistry(store, files, m.rbd)
 	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
 	restorable := &restore.Attacher{
@@ -238,7 +240,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		Dirs:        s.paths.guestDirs(),
 		Seeds:       guestfiles.Seeds{Secrets: m.secrets.Resolve, State: m.view.State},
 		Devices:     m.devices,
-		ImagePath:   m.images.Path,
+		ImagePath:   m.images.VerifiedPath,
 		Hypervisors: m.hypervisors,
 		Transport:   m.transport,
 		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
@@ -372,7 +374,13 @@ func (m *components) onLeaseRenewed(ctx context.Context, s *server) func(time.Du
 }
 
 func (s *server) openLocal(m *components) (*local.Store, error) {
+	boot, err := host.BootID()
+	if err != nil {
+		return nil, err
+	}
+	mainDisk := s.disks.All()[0]
 	return local.Open(local.Options{
+		BootID: boot, OnMismatch: func() { mainDisk.CountChecksumErrors(1) },
 		ServerID: s.member.ID(), FS: layer.OS{}, Dir: s.paths.local(), RunDir: filepath.Dir(s.paths.nbd("x")),
 		ReserveBytes: host.ReservedBytes,
 		Catalog:      storage.Records{Store: m.store}, View: storage.View{View: m.view}, Note: storage.Notes(m.events, m.view), Log: s.Log,
@@ -427,7 +435,7 @@ func (s *server) resourceEnv(m *components) *resource.Env {
 		Hasher: authn.NewHasher(),
 		Peers:  rpc.ForwardTo(m.peers, s.member.ID()), Route: fabric.Route, SpoofedPackets: m.networks.SpoofedPackets,
 		AddressInUse: vip.InUse, Secrets: m.secrets.Keys(),
-		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd},
+		Volumes:      backend.Volumes{Agent: m.agent, Mirror: m.mirror, RBD: m.rbd, Local: m.local, Disks: m.disks.Replicas()},
 		Consoles:     backend.Consoles{Agent: m.agent, Dirs: s.paths.guestDirs()},
 		History:      m.history,
 		Repositories: &m.repositories,

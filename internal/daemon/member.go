@@ -21,8 +21,10 @@ import (
 	"github.com/argon-cluster/argon/internal/controller/notify"
 	"github.com/argon-cluster/argon/internal/controller/subvolumes"
 	"github.com/argon-cluster/argon/internal/controller/taskloop"
+	"github.com/argon-cluster/argon/internal/controller/volumerecovery"
 	"github.com/argon-cluster/argon/internal/controller/webconsole"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/diskkeys"
 	"github.com/argon-cluster/argon/internal/share"
 )
 
@@ -125,9 +127,14 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 	s.parts, s.peers = s.resourceEnv(m), m.peers
 	s.mu.Unlock()
 	close(s.ready)
+	keys := diskkeys.Client{Env: s.Env()}
 	g, ctx := errgroup.WithContext(ctx)
 	for _, loop := range []func(context.Context) error{
-		m.agent.Run,
+		func(ctx context.Context) error {
+			m.disks.AwaitKeys(ctx, keys, m.view.State().Servers.Get(m.serverID))
+			return m.agent.Run(ctx)
+		},
+		func(ctx context.Context) error { return m.disks.RunKeys(ctx, keys) },
 		m.ports.Run,
 		m.networks.Run,
 		m.networks.RunNICs,
@@ -166,6 +173,7 @@ func (s *server) runCephNode(ctx context.Context, m *components) error {
 	node := cephnode.Reconciler{
 		ServerID: m.serverID, Dir: s.paths.ceph(), RunDir: s.paths.cephSockets(),
 		Catalog: m.store, View: m.view, Clients: m.ceph, Supervisor: s.services, BlockPorts: s.blockCeph, Log: s.Log,
+		Keys: diskkeys.Client{Env: s.Env()},
 	}
 	return node.Run(ctx)
 }
@@ -213,15 +221,16 @@ func (s *server) leaderLoops(m *components, guard *quarantine.Guard) map[string]
 		"schema": func(ctx context.Context) error { return controller.MigrateCatalog(ctx, m.store, m.view, s.Log) },
 		"relay":  func(ctx context.Context) error { return s.member.Membership.LeadRelays(ctx, m.view, s.relays) },
 
-		"membership":   withView(s.member.Membership.Lead),
-		"CA rotation":  withView(s.member.Issuer.RunCARotation),
-		"discovery":    withView(s.member.Discovery.IntroduceToLostServers),
-		"console IP":   webconsole.IPLeader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
-		"certificate":  (&webconsole.CertificateLeader{Vault: m.consoleVault(), Log: s.Log}).Run,
-		"key rotation": (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
-		"task":         taskloop.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
-		"backup":       backupjob.Leader{Env: s.Env(), Guard: guard}.Run,
-		"notification": notify.Leader{Env: s.Env(), Warnings: clusters.Warnings}.Run,
+		"membership":      withView(s.member.Membership.Lead),
+		"CA rotation":     withView(s.member.Issuer.RunCARotation),
+		"discovery":       withView(s.member.Discovery.IntroduceToLostServers),
+		"console IP":      webconsole.IPLeader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
+		"certificate":     (&webconsole.CertificateLeader{Vault: m.consoleVault(), Log: s.Log}).Run,
+		"key rotation":    (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
+		"task":            taskloop.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
+		"volume recovery": volumerecovery.Leader{Env: s.Env()}.Run,
+		"backup":          backupjob.Leader{Env: s.Env(), Guard: guard}.Run,
+		"notification":    notify.Leader{Env: s.Env(), Warnings: clusters.Warnings}.Run,
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
+	"github.com/argon-cluster/argon/internal/host/luks"
 )
 
 // maxSocketPath is the maximum length of a Unix socket path, excluding the terminating NUL.
@@ -79,6 +80,9 @@ var errInUse = errors.New("another server is using the directory")
 // lock prevents a second server from using the directory. The lock is released when the file is
 // closed or the process exits.
 func (p paths) lock() (*os.File, error) {
+	if err := luks.CheckMounted(p.dir); err != nil {
+		return nil, err
+	}
 	f, err := os.OpenFile(p.lockFile(), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the lock file of the server directory: %w", err)

@@ -149,6 +149,8 @@ type Mount struct {
 	NoCopy bool
 	// SubPath is the directory of the volume to mount. Empty means its root.
 	SubPath string
+	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or lies in another mount.
+	Optional bool
 }
 
 // DiskKind is the type of a disk's backend. Capabilities lists the kinds that a driver supports.

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file checks each transaction of an API call against the rules of its project. The checks
@@ -63,6 +64,12 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		if err := checkReferences(next, w); err != nil {
 			return err
 		}
+		if err := CheckEncrypted(next, project, w.New); err != nil && !w.Deleted && !w.Old.ProtoReflect().IsValid() {
+			return err
+		}
+		if requiresEncryption(w.Old) && !requiresEncryption(w.New) {
+			txn.Serialize(st.Revision) // The project may be about to require encryption.
+		}
 		if err := admitUUID(next, txn, w); err != nil {
 			return err
 		}
@@ -95,10 +102,29 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 			txn.Touch(project) // Two transactions must not both use the same remainder of the quota.
 		}
 	}
-	if isStored(project) {
-		txn.Require(project) // A grant may be withdrawn, or a quota set, before the commit.
+	txn.RequireProject(st) // A grant may be withdrawn, or a quota set, before the commit.
+	return nil
+}
+
+// CheckEncrypted returns an error if a project requires encryption, and r is a volume or a share that does not.
+func CheckEncrypted(st *catalog.State, project *catalogv1.Project, r catalog.Record) error {
+	v, _ := r.(*catalogv1.Volume)
+	app, _ := r.(*catalogv1.App)
+	switch name, store := project.GetMeta().GetName(), app.GetSubvolume().GetStore(); {
+	case !project.GetSpec().GetRequireEncryption():
+	case v != nil && !v.GetRemoving() && !v.GetStorage().GetEncrypted():
+		return Errorf(ReasonUnsuitable, "project %s cannot require encryption unless its volume %s does: change that volume first",
+			name, v.GetMeta().GetName())
+	case store != "" && !driver.StoreEncrypted(catalog.Named(&st.Stores, store)):
+		return Errorf(ReasonUnsuitable, "project %s cannot both require encryption and have share %s in the unencrypted store %s",
+			name, app.GetMeta().GetName(), store)
 	}
 	return nil
+}
+
+func requiresEncryption(r catalog.Record) bool {
+	v, _ := r.(*catalogv1.Volume)
+	return v.GetStorage().GetEncrypted()
 }
 
 // withProject reports whether a record is created or deleted together with its project.

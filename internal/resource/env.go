@@ -109,11 +109,9 @@ type Env struct {
 
 // Disks adds disks to this server.
 type Disks interface {
-	// Inspect describes the storage at path, or returns an error if it cannot be used as a disk.
-	Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error)
-	// Add attaches the disk at path. The caller passes the disks that the catalog already lists for
-	// this server in the last argument.
-	Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error)
+	// Add describes the disk that a request names and, unless that is a dry run, attaches it. If the disk is encrypted
+	// and the request has no key, the result has only its key_id. recorded lists this server's disks in the catalog.
+	Add(ctx context.Context, req *argonv1.AddDiskRequest, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error)
 }
 
 // Members manages cluster membership and the credentials of servers and administrators.
@@ -164,6 +162,8 @@ type Volumes interface {
 	Connect(ctx context.Context, volumeID string) (Connection, error)
 	// Inspect queries the state of a replica on any server.
 	Inspect(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica) (ReplicaState, error)
+	// Report describes all replicas on this server.
+	Report() (*peerv1.ListReplicasResponse, error)
 	// OpenSnapshot opens a snapshot in a replica on this server.
 	OpenSnapshot(volumeID string, replicaID, snapshotID uint32) (SnapshotView, error)
 	// OpenExternalSnapshot opens a snapshot in a Ceph store until ctx is done. The view reports the

@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"sync"
+	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -130,4 +133,47 @@ func WithForwarded(ctx context.Context, forwarded bool) context.Context {
 func IsForwarded(ctx context.Context) bool {
 	forwarded, _ := ctx.Value(forwardedKey{}).(bool)
 	return forwarded
+}
+
+// askConcurrency limits the concurrent calls of AskServers.
+const askConcurrency = 32
+
+// AskServers calls a method without arguments on all live servers, and returns the responses by server ID. It omits the
+// servers that fail or do not respond within the timeout. local is this server's implementation of the method.
+func AskServers[Req, Res any](
+	ctx context.Context, env *Env, timeout time.Duration, local func(context.Context, *Req) (*Res, error),
+	remote func(peer.Server, context.Context, *Req) (*Res, error),
+) map[string]*Res {
+	ask := func(serverID string) (*Res, error) {
+		ctx, cancel := env.View.WithTimeout(ctx, timeout)
+		defer cancel()
+		if serverID == env.ServerID {
+			return local(ctx, new(Req))
+		}
+		there, err := env.Peers.Peer(serverID)
+		if err != nil {
+			return nil, err
+		}
+		return remote(there, ctx, new(Req))
+	}
+	responses := map[string]*Res{}
+	var mu sync.Mutex
+	calls := panics.NewGroup()
+	calls.SetLimit(askConcurrency)
+	for id := range env.View.State().Leases.All() {
+		calls.Go(func() error {
+			res, err := ask(id)
+			if err != nil {
+				return fmt.Errorf("server %s: %w", id, err)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			responses[id] = res
+			return nil
+		})
+	}
+	if err := calls.Wait(); err != nil {
+		env.Log.Debug("a server did not answer", "err", err)
+	}
+	return responses
 }

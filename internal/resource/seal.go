@@ -49,3 +49,12 @@ func PutOwnSecret(
 	}
 	return nil
 }
+
+// CheckEncryptionSupported returns an error if some server may ignore a request for encryption.
+func CheckEncryptionSupported(st *catalog.State) error {
+	if st.Cluster.GetSchemaVersion() < catalog.EncryptionSchema {
+		return Errorf(ReasonUnsuitable, "encryption requires that all servers are upgraded, and that the upgrade is finished").
+			Suggest(Remedy(ActionReadHelp, "upgrade", ""))
+	}
+	return nil
+}

@@ -328,6 +328,7 @@ type fakeVolumes struct {
 	err    error
 	closed chan struct{}
 	facts  resource.ReplicaState
+	found  []*argonv1.FoundReplica
 	// disks and snapshots hold the contents of volumes and snapshots, by ID.
 	disks     map[string]*fakeDisk
 	snapshots map[string]fakeView
@@ -338,6 +339,10 @@ func (f *fakeVolumes) Connect(_ context.Context, volumeID string) (resource.Conn
 		return nil, f.err
 	}
 	return fakeConnection{f.closed, f.disks[volumeID]}, nil
+}
+
+func (f *fakeVolumes) Report() (*peerv1.ListReplicasResponse, error) {
+	return &peerv1.ListReplicasResponse{Replicas: f.found, Disks: []string{record.MainDisk}}, nil
 }
 
 func (f *fakeVolumes) Inspect(context.Context, *catalogv1.Volume, *argonv1.Replica) (resource.ReplicaState, error) {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/diskkeys"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/resource/invariant"
 	"github.com/argon-cluster/argon/internal/resource/logins"
@@ -40,6 +41,7 @@ type (
 	imageService   = images.Service
 	secretService  = secrets.Service
 	usageService   = usage.Service
+	diskKeyService = diskkeys.Service
 )
 
 type appHandler struct{ apps.Service }
@@ -282,8 +284,10 @@ type peerHandler struct {
 	networkService
 	secretService
 	usageService
+	diskKeyService
 	checker
 	backups.Data
+	volumes.Reporter
 	servers.Host
 }
 

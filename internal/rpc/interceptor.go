@@ -60,6 +60,7 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		}
 		if c.err = err; err == nil {
 			c.response = res.Any()
+			i.api.awaitRevocation(ctx, c.procedure)
 		}
 		if i.api.audit(ctx, c); err != nil {
 			failure := i.api.asConnect(ctx, c.procedure, err)

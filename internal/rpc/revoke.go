@@ -16,10 +16,9 @@ import (
 )
 
 // whileAuthorized aborts a call in progress if its credential is revoked or expires, or if its user
-// loses a role. It also aborts
-// the call if the server that made or forwarded it is removed or is no longer authorized. A removed
-// server's connection is closed when that server sends its next request. If the server sends no
-// further request, the connection times out.
+// loses a role. It also aborts the call if the server that made or forwarded it is removed or is no
+// longer authorized. A removed server's connection is closed when that server sends its next request.
+// If the server sends no further request, the connection times out.
 func (a *API) whileAuthorized(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, env := resource.CallerFrom(r.Context()), a.local.Env()
@@ -89,6 +88,17 @@ func changesAccess(procedure string) bool {
 	}
 	service := path.Base(path.Dir(procedure))
 	return service == argonv1connect.AuthServiceName || service == argonv1connect.AccessServiceName
+}
+
+// awaitRevocation waits until the cached catalog, which authorizes requests, reflects a successful call that may
+// have revoked access. This server then refuses every request that follows the response.
+func (a *API) awaitRevocation(ctx context.Context, procedure string) {
+	if !changesAccess(procedure) || permissionOf(procedure).GetVerb() == argonv1.Verb_VERB_READ {
+		return
+	}
+	if env := a.local.Env(); env != nil {
+		_, _ = env.CurrentState(ctx) // The call has taken effect even if the wait fails.
+	}
 }
 
 // filterHolds reports whether a handler that filters its responses by the caller's earlier rights

@@ -118,8 +118,10 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		networkService{Env: env},
 		secretService{Env: env},
 		usageService{Env: env},
+		diskKeyService{Env: env},
 		checker{Env: env},
 		backups.Data{Env: env},
+		volumes.Reporter{Env: env},
 		host,
 	}, with))
 	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{

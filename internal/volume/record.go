@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -25,6 +26,9 @@ type Primary struct {
 func Take(v *catalogv1.Volume, h Primary, now time.Time) (wasClean bool, err error) {
 	if v.GetRemoving() {
 		return false, fmt.Errorf("volume %s is being removed", v.GetMeta().GetName())
+	}
+	if v.GetRecovery() != nil {
+		return false, fmt.Errorf("volume %s %s", v.GetMeta().GetName(), record.AwaitsRecovery)
 	}
 	wasClean = v.GetClean() || v.GetEpoch() == 0
 	v.Epoch++

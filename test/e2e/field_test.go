@@ -489,7 +489,11 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	})
 	must(t, holder.Kill(t.Context()))
 	corruptFile(t, files[1], 3<<20, 4096)
-	must(t, os.Remove(strings.TrimSuffix(files[1], "data")+"sums"))
+	checksumFiles, err := filepath.Glob(filepath.Join(filepath.Dir(files[1]), "*.sums"))
+	must(t, err)
+	for _, name := range checksumFiles { // A replica that lacks only some of them is rebuilt instead.
+		must(t, os.Remove(name))
+	}
 	must(t, holder.Start(t.Context()))
 	c.Healthy(s, "fresh")
 	sums := func() (list [2][sha256.Size]byte) {
@@ -501,7 +505,7 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 		return list
 	}
 	before := sums()
-	if out := c.ArgonFails(s, "volume", "scrub", "fresh", "--wait"); !strings.Contains(out, "1 region differs, and no replica is known to be good") {
+	if out := c.ArgonFails(s, "volume", "scrub", "fresh", "--wait"); !strings.Contains(out, "1 region is damaged, and no replica is known to be good") {
 		t.Errorf("scrub: %s", out)
 	}
 	if sums() != before {

@@ -45,6 +45,8 @@ func TestQuorumLossRecovery(t *testing.T) {
 	}
 	must(t, left.Start(t.Context()))
 	waitServerReady(c, left)
+	awaitAdvice(c, left, "data", "may have a newer replica")
+	c.Argon(left, "volume", "promote", "data", left.Name, "--accept-loss")
 	verifyData(t, c, left, l)
 	writeSome(t, c, left, l) // writes that the other servers never saw
 
@@ -64,8 +66,79 @@ func TestQuorumLossRecovery(t *testing.T) {
 	if out := c.Argon(left, "volume", "ls"); !strings.Contains(out, "data") || strings.Contains(out, "later") {
 		t.Errorf("volumes in the restored catalog:\n%s", out)
 	}
-	verifyData(t, c, left, l)
 	expectRejected(t, c, back)
+	removeLost(c, left, back, gone)
+	c.Eventually("the record is rebuilt", func() bool { return inSync(c, left, "data") == 1 })
+	verifyData(t, c, left, l)
+}
+
+// The catalog is restored on the server with the stale replica, from a backup that predates writes, a resize, changes to
+// the snapshots and two more volumes (D3).
+func TestOldCatalogKeepsNewerData(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 3})
+	stale, current := c.S(1), c.S(2)
+	c.Argon(stale, "volume", "create", "data", "--size", "16MiB", "--replicas", "3")
+	c.Healthy(stale, "data")
+	c.Argon(stale, "snapshot", "create", "data", "old")
+	status, err := c.Status(stale)
+	must(t, err)
+	file := filepath.Join(t.TempDir(), "catalog")
+	c.Argon(stale, "cluster", "backup", file)
+
+	must(t, stale.Stop(t.Context()))
+	c.Argon(current, "snapshot", "rm", "data", "old")
+	l := soak.NewLedger(1, 0, 8<<20/soak.CellSize, 1)
+	writeSome(t, c, current, l)
+	c.Argon(current, "volume", "resize", "data", "32MiB")
+	c.Argon(current, "snapshot", "create", "data", "new")
+	c.Argon(current, "volume", "create", "clone", "--snapshot", "data/new")
+	c.Argon(current, "volume", "create", "scratch", "--size", "1MiB", "--store", "local", "--on", current.Name)
+	must(t, current.Kill(t.Context()))
+	must(t, c.S(3).Kill(t.Context()))
+
+	c.Argon(stale, "cluster", "restore", file, "--yes", status.GetCluster().GetName())
+	must(t, stale.Start(t.Context()))
+	waitServerReady(c, stale)
+	awaitAdvice(c, stale, "data", "may have a newer replica")
+	c.ArgonFails(stale, "volume", "connect", "data")
+	c.ArgonFails(stale, "snapshot", "rollback", "data", "old")
+	rejoin(c, stale, current)
+	rejoin(c, stale, c.S(3))
+	c.Healthy(stale, "data")
+	verifyData(t, c, stale, l)
+	if out := c.Argon(stale, "snapshot", "ls", "data"); strings.Contains(out, "old") || !strings.Contains(out, "recovered-2") {
+		t.Errorf("snapshots:\n%s", out)
+	}
+	awaitAdvice(c, stale, "data", "32MiB")
+
+	c.Eventually("the status offers the orphans", func() bool { return strings.Contains(c.Argon(stale, "status"), "store 2 volumes") })
+	orphans := strings.Split(c.Argon(stale, "volume", "orphans"), "\n")[1:]
+	c.Argon(stale, "volume", "rename", "data", "parent")
+	for i, name := range []string{"data", "scratch"} {
+		id := strings.Fields(orphans[i])[0]
+		c.Argon(stale, "volume", "adopt", name, id)
+		c.ArgonFails(stale, "volume", "adopt", "again", id)
+		c.Healthy(stale, name)
+	}
+	c.Argon(stale, "volume", "rm", "parent", "scratch", "--yes")
+	verifyData(t, c, stale, l)
+}
+
+// awaitAdvice waits until the description of a volume contains a text.
+func awaitAdvice(c *harness.Cluster, s *devcluster.Server, volume, text string) {
+	c.T.Helper()
+	c.Eventually("volume "+volume+" shows "+text, func() bool { return strings.Contains(c.Argon(s, "volume", "show", volume), text) })
+}
+
+// removeLost removes servers by force, as soon as they count as lost.
+func removeLost(c *harness.Cluster, at *devcluster.Server, lost ...*devcluster.Server) {
+	c.T.Helper()
+	for _, s := range lost {
+		c.Eventually(s.Name+" is removed", func() bool {
+			return at.Command(c.T.Context(), "server", "rm", s.Name, "--force", "--yes").Run() == nil
+		})
+	}
 }
 
 // writeSome writes to the volume "data" through a server and flushes it.

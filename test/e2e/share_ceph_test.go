@@ -106,6 +106,7 @@ func TestCephShare(t *testing.T) {
 		{"coherence", cephShare.checkCoherence},
 		{"volume", cephShare.checkVolume},
 		{"seed", cephShare.checkSeed},
+		{"copy", cephShare.checkCopy},
 		{"machine", cephShare.checkMachine},
 		{"server mount", cephShare.checkServerMount},
 		{"independence", cephShare.checkIndependence},
@@ -270,6 +271,13 @@ func TestCephShareSuites(t *testing.T) {
 			suite.run(open("a"), open("b"))
 		})
 	}
+}
+
+// checkCopy copies files to and from a share that an app is using.
+func (c cephShare) checkCopy() {
+	c.argon("cp -a web:/bin share/home:/copied")
+	c.argon("cp share/home:/copied web:/back")
+	c.in("web", "diff -r /bin /data/copied && diff -r /bin /back && rm -r /data/copied")
 }
 
 // checkSeed starts two instances whose programs come from the share that they seed.

@@ -23,6 +23,7 @@ done
 mmdebstrap --quiet --variant=minbase "${options[@]}" \
 	--include=linux-image-amd64,initramfs-tools,systemd-sysv,udev,dbus,kmod,apparmor,procps,iproute2 \
 	--include=qemu-system-x86,qemu-utils,ovmf,swtpm,runc,catatonit,e2fsprogs,xfsprogs,nfs-ganesha-vfs \
+	--include=cryptsetup-bin,systemd-cryptsetup,tpm2-tools \
 	--setup-hook='mkdir -p "$1/etc/initramfs-tools/conf.d"
 		echo MODULES=list >"$1/etc/initramfs-tools/conf.d/argon"
 		printf "%s\n" virtio_pci virtio_blk ext4 >"$1/etc/initramfs-tools/modules"' \

@@ -136,6 +136,7 @@ until [ -S /run/argon/admin.sock ]; do sleep 1; done`
 
 // packageScript raises the stop timeout, because a live migration takes over a minute in an emulated host.
 const packageScript = `hostname %[1]s
+until [ -e /sys/class/net/eth0 ]; do sleep 1; done
 ip address add %[2]s/24 dev eth0
 ip link set eth0 up
 install -D -m 644 /dev/stdin /etc/systemd/system/argon.service.d/emulator.conf <<UNIT
@@ -150,7 +151,8 @@ until [ -S /run/argon/admin.sock ]; do sleep 1; done`
 
 // AddServer boots the nth emulated host of a cluster that has network namespaces, and starts the
 // given Argon binary on it. For the system KVM, the binary is a Debian package. The server has not joined yet.
-func (c *Cluster) AddServer(s System, n int, name, binary string) *EmulatedHost {
+// hardware lists more arguments for the emulator.
+func (c *Cluster) AddServer(s System, n int, name, binary string, hardware ...string) *EmulatedHost {
 	c.T.Helper()
 	address, err := c.AddTap(c.T.Context(), name, n)
 	if err != nil {
@@ -164,6 +166,7 @@ func (c *Cluster) AddServer(s System, n int, name, binary string) *EmulatedHost 
 	h.Name, h.Address, h.start = name, address, c.AtClients
 	h.command = append(h.command, "-netdev", "tap,id=n,script=no,downscript=no,ifname="+name,
 		"-device", fmt.Sprintf("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:ee:00:%02x", n))
+	h.command = append(h.command, hardware...)
 	h.PowerOn()
 	c.hosts = append(c.hosts, h)
 	return h
@@ -217,6 +220,16 @@ func (h *EmulatedHost) PowerOff() {
 	<-h.exited
 }
 
+// Disks returns the files that receive the host's writes.
+func (h *EmulatedHost) Disks() (files []string) {
+	for _, arg := range h.command {
+		if _, file, ok := strings.Cut(arg, ",file="); ok {
+			files = append(files, file)
+		}
+	}
+	return files
+}
+
 // Down reports whether the host has been powered off or reset.
 func (h *EmulatedHost) Down() bool { return chans.IsClosed(h.exited) }
 
@@ -241,6 +254,7 @@ func (h *EmulatedHost) Type(line string) {
 // Run runs a shell command on the host and returns its output. The command must exit with 0.
 func (h *EmulatedHost) Run(command string) string {
 	h.t.Helper()
+	h.t.Log(h.Name + ": " + command)
 	h.commands++
 	h.Type(fmt.Sprintf(`echo "<"%[1]d">"; %s; echo "</"%[1]d $?">"`, h.commands, command))
 	found := h.await(regexp.MustCompile(fmt.Sprintf(`(?s)<%[1]d>(.*)</%[1]d (\d+)>`, h.commands)))

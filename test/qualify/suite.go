@@ -37,6 +37,7 @@ func suite() ([]test, error) {
 		goTest("sim/replication", "internal/volume/mirror/sim", "-run TestSeeds -seeds 2000"),
 		goTest("soak/volumes", "test/soak", "-race -run '^TestSoak$'"),
 		goTest("sim/corruption", "internal/volume/mirror/sim", "-run TestCorruptionSeeds -seeds 20000"),
+		goTest("sim/restore", "internal/volume/mirror/sim", "-run TestRestoreSeeds -seeds 5000"),
 		goTest("soak/corruption", "test/soak", "-run '^TestSoakCorruption$'"),
 		goTest("random/fast", "test/random", "-run '^TestRandom$' -ops 100000 -seed 0"),
 		goTest("random/real", "test/soak", "-run '^TestSoakRandom$' -minutes 60"),
@@ -61,7 +62,7 @@ func platformTests() []test {
 			"debian13/demo", debian13 +
 				`sh -c 'git clone -q . /tmp/argon-demo.$$; make -C /tmp/argon-demo.$$ demo; s=$?; rm -rf /tmp/argon-demo.$$; exit $s'`,
 		},
-		{"debian13/unit", debian13 + "make test test-slow CI=true"},
+		{"debian13/unit", debian13 + "make needs-ci test test-slow CI=true"},
 		{"debian13/e2e", debian13 + "sh -c 'scripts/need.sh npm=npm && make test-e2e CI=true'"},
 	}
 	for _, name := range tiers.Debian13 {

@@ -20,7 +20,7 @@ var exemptions = map[string]string{
 	"is unsafe unless an operator has powered the server off": "ConfirmServerOff",
 	"stops every daemon, or needs a cluster that is stopping": "ShutDownCluster CancelClusterShutdown",
 	"needs the catalog of an older version":                   "FinishUpgrade",
-	"needs a block device or Ceph":                            "AddDisk",
+	"needs a block device or Ceph":                            "AddDisk RotateDiskKey",
 	"contacts a service outside the cluster":                  "SetIdentityProvider TestNotifier CreateMachineFromUrl",
 	"hashes a password, which is slow on purpose":             "Login SetPassword SetTotp",
 	"would lock the tester's users out":                       "Logout RemoveCredential",

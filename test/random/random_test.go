@@ -161,7 +161,7 @@ func runChild(t *testing.T, dir string) {
 		backups := filepath.Join(dir, "backups")
 		must(t, os.Mkdir(backups, 0o700))
 		tester, err := New(t.Context(), Cluster{
-			Servers: c.Servers(), Dial: c.Dial, Crash: c.Crash, BackupDir: backups, Program: []byte("program"),
+			Servers: c.Servers(), Dial: c.Dial, Crash: c.Crash, Rot: c.Rot, BackupDir: backups, Program: []byte("program"),
 		}, console{})
 		must(t, err)
 		for some := range slices.Chunk(steps, checkEvery) {

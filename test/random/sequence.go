@@ -17,8 +17,8 @@ import (
 // Each user works in a project of the same name.
 const admin, red, blue = "admin", "red", "blue"
 
-// crash is the name of the operation that calls Cluster.Crash.
-const crash = "Crash"
+// These are the names of the operations that call Cluster.Crash and Cluster.Rot.
+const crash, rot = "Crash", "Rot"
 
 // Step is one call of a sequence. It stays meaningful when other steps are deleted.
 type Step struct {

@@ -33,6 +33,8 @@ type Cluster struct {
 	Dial    func(ctx context.Context, server string) (net.Conn, error)
 	// Crash kills a server and restarts it after an outage. Only the "faults" feature needs it.
 	Crash func(ctx context.Context, server string, outage time.Duration) error
+	// Rot corrupts one of the files of a server that match a pattern. Only the "faults" feature needs it.
+	Rot func(server, pattern string, rng *rand.Rand) error
 	// BackupDir is an empty directory that all servers share.
 	BackupDir string
 	// Program is the executable of test/program.
@@ -136,6 +138,10 @@ func (t *Tester) Run(ctx context.Context, steps []Step) {
 func (t *Tester) run(ctx context.Context, number int, step Step) error {
 	rng := rand.New(rand.NewPCG(step.Seed, 1))
 	s := session{client: t.client, server: pick(rng, t.cluster.Servers...), project: step.Project}
+	if step.RPC == rot {
+		t.report.Logf("step %d: corruption of %s on %s", number, step.Request, s.server)
+		return t.cluster.Rot(s.server, step.Request, rng)
+	}
 	if step.RPC == crash {
 		outage, err := time.ParseDuration(step.Request)
 		if err != nil {

@@ -65,7 +65,7 @@ type nopResources struct{}
 
 func (nopResources) Measure() (*argonv1.Usage, error) { return &argonv1.Usage{}, nil }
 func (nopResources) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
-func (nopResources) Retire(string) error              { return nil }
+func (nopResources) Retire(string, bool) error        { return nil }
 func (nopResources) Close(string)                     {}
 func (nopResources) Release(*catalogv1.Machine) error { return nil }
 func (nopResources) Make(string) (string, error)      { return "", nil }

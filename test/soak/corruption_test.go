@@ -49,7 +49,7 @@ func TestSoakCorruption(t *testing.T) {
 	e.Argon(e.S(1), "image", "import", "base", file, "--format", "raw")
 	e.Argon(e.S(1), "volume", "create", "v", "--image", "base", "--replicas", "2")
 	for round := 0; e.injected < *corruptions; round++ {
-		e.round([]string{"*.data", "image", "*.sums", "*.data", "superblock", "*.sums", "*.data", "*.table"}[round%8])
+		e.round([]string{"*.data", "image", "layer-*.sums", "*.data", "superblock", "layer-*.sums", "*.data", "*.table"}[round%8])
 	}
 	e.loseRange()
 	counted := checksumErrors(e.Cluster)
@@ -212,9 +212,12 @@ func overwrite(name string, p []byte, off int) error {
 
 // loseRange damages the first page on both replicas. Only that page may fail, and only until it is overwritten.
 func (e *corruptionEnv) loseRange() {
-	warns := func() bool { return strings.Contains(e.Argon(e.S(1), "status"), "volume v is damaged: bytes 0-4095 ") }
+	warns := func(ranges string) bool {
+		return strings.Contains(e.Argon(e.S(1), "status"), "volume v is damaged: bytes "+ranges)
+	}
 	e.attached(e.S(1), func(c *nbdclient.Client) {
 		e.write(c, 0, page)
+		e.Argon(e.S(1), "snapshot", "create", "v", "shared")
 		for i := range 2 {
 			for name := range e.files(e.holder(i), "*.data") {
 				e.must(overwrite(name, []byte("damage"), 0))
@@ -224,10 +227,11 @@ func (e *corruptionEnv) loseRange() {
 			e.T.Error("the lost page is readable")
 		}
 		e.verify(c, page)
-		e.Eventually("the status has a warning", warns)
+		e.Eventually("the status has a warning", func() bool { return warns("0-4095, 0-4095 of snapshot") })
+		e.Argon(e.S(1), "snapshot", "rm", "v", "shared")
 		e.write(c, 0, page)
 		e.verify(c, 0)
-		e.Eventually("the warning is gone", func() bool { return !warns() })
+		e.Eventually("the warning is gone", func() bool { return !warns("") })
 	})
 }
 

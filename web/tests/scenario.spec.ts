@@ -3,6 +3,7 @@ import {
   argon,
   button,
   expectAccessible,
+  fill,
   expectInertMarkup,
   expectState,
   fact,
@@ -129,6 +130,18 @@ test("removing a volume lists its snapshots first", async ({ page }) => {
   await expect(page.getByRole("alert")).toContainText("scratch/monday");
   await submit(page, { "Destroy this data": "on" });
   await expect(page).toHaveURL("/storage");
+});
+
+test("the storage page covers encryption, checksum errors and orphans", async ({ page }) => {
+  await page.goto("/storage/disks");
+  for (const name of ["Encrypted", "Checksum errors"])
+    await expect(page.getByRole("columnheader", { name })).toBeVisible();
+  await link(page, "Orphans").click();
+  await expect(page.getByText("No orphaned volumes")).toBeVisible();
+  await link(page, "Volumes").click();
+  await button(page, "Create volume").click();
+  await fill(page, { Name: "private", Size: "16MiB", Encrypt: "on" });
+  await expect(page.locator("dialog code")).toContainText("--encrypt");
 });
 
 test("manage projects, users and roles", async ({ page }) => {

@@ -210,9 +210,11 @@ type ProjectSpec struct {
 	HostAccess []HostAccess `protobuf:"varint,3,rep,packed,name=host_access,json=hostAccess,proto3,enum=argon.v1.HostAccess" json:"host_access,omitempty"`
 	// The bridged networks of the default project that this project may use for NICs and floating
 	// IPs.
-	NetworkIds    []string `protobuf:"bytes,4,rep,name=network_ids,json=networkIds,proto3" json:"network_ids,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NetworkIds []string `protobuf:"bytes,4,rep,name=network_ids,json=networkIds,proto3" json:"network_ids,omitempty"`
+	// Keep all volumes and shares on encrypted disks. Existing volumes must require that first.
+	RequireEncryption bool `protobuf:"varint,5,opt,name=require_encryption,json=requireEncryption,proto3" json:"require_encryption,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ProjectSpec) Reset() {
@@ -271,6 +273,13 @@ func (x *ProjectSpec) GetNetworkIds() []string {
 		return x.NetworkIds
 	}
 	return nil
+}
+
+func (x *ProjectSpec) GetRequireEncryption() bool {
+	if x != nil {
+		return x.RequireEncryption
+	}
+	return false
 }
 
 // Quota limits the resources of a project, or reports their use. Stopped workloads count. An unset
@@ -1004,7 +1013,7 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.argon.v1.AccessRoleR\x04role\x123\n" +
 	"\n" +
 	"conditions\x18\x03 \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditions\"\xe3\x01\n" +
+	"conditions\"\x92\x02\n" +
 	"\vProjectSpec\x125\n" +
 	"\vdescription\x18\x01 \x01(\tB\x13\xbaH\x10r\x0e(\x80\x022\t^\\P{Cc}*$R\vdescription\x12%\n" +
 	"\x05quota\x18\x02 \x01(\v2\x0f.argon.v1.QuotaR\x05quota\x12D\n" +
@@ -1013,7 +1022,8 @@ const file_argon_v1_access_proto_rawDesc = "" +
 	"hostAccess\x120\n" +
 	"\vnetwork_ids\x18\x04 \x03(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\anetwork\x18\x01R\n" +
-	"networkIds\"\xc3\x01\n" +
+	"networkIds\x12-\n" +
+	"\x12require_encryption\x18\x05 \x01(\bR\x11requireEncryption\"\xc3\x01\n" +
 	"\x05Quota\x12\x17\n" +
 	"\x04cpus\x18\x01 \x01(\x04H\x00R\x04cpus\x88\x01\x01\x12&\n" +
 	"\fmemory_bytes\x18\x02 \x01(\x04H\x01R\vmemoryBytes\x88\x01\x01\x12(\n" +

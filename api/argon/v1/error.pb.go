@@ -140,6 +140,8 @@ const (
 	RemedyAction_REMEDY_ACTION_LOG_IN      RemedyAction = 61
 	// Grant host access to the project. The argument names the feature.
 	RemedyAction_REMEDY_ACTION_ALLOW_HOST_ACCESS RemedyAction = 62
+	// List the orphaned volumes, and adopt them.
+	RemedyAction_REMEDY_ACTION_ADOPT RemedyAction = 63
 )
 
 // Enum value maps for RemedyAction.
@@ -197,6 +199,7 @@ var (
 		60: "REMEDY_ACTION_CONFIRM_OFF",
 		61: "REMEDY_ACTION_LOG_IN",
 		62: "REMEDY_ACTION_ALLOW_HOST_ACCESS",
+		63: "REMEDY_ACTION_ADOPT",
 	}
 	RemedyAction_value = map[string]int32{
 		"REMEDY_ACTION_UNSPECIFIED":            0,
@@ -251,6 +254,7 @@ var (
 		"REMEDY_ACTION_CONFIRM_OFF":            60,
 		"REMEDY_ACTION_LOG_IN":                 61,
 		"REMEDY_ACTION_ALLOW_HOST_ACCESS":      62,
+		"REMEDY_ACTION_ADOPT":                  63,
 	}
 )
 
@@ -703,7 +707,7 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1a\n" +
-	"\bargument\x18\x04 \x01(\tR\bargument*\xad\f\n" +
+	"\bargument\x18\x04 \x01(\tR\bargument*\xc6\f\n" +
 	"\fRemedyAction\x12\x1d\n" +
 	"\x19REMEDY_ACTION_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12REMEDY_ACTION_LIST\x10\x01\x12 \n" +
@@ -757,7 +761,8 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"\x1dREMEDY_ACTION_CHANGE_HARDWARE\x101\x12\x1d\n" +
 	"\x19REMEDY_ACTION_CONFIRM_OFF\x10<\x12\x18\n" +
 	"\x14REMEDY_ACTION_LOG_IN\x10=\x12#\n" +
-	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>\"\x04\b\x14\x10\x14*\xac\a\n" +
+	"\x1fREMEDY_ACTION_ALLOW_HOST_ACCESS\x10>\x12\x17\n" +
+	"\x13REMEDY_ACTION_ADOPT\x10?\"\x04\b\x14\x10\x14*\xac\a\n" +
 	"\vErrorReason\x12\x1c\n" +
 	"\x18ERROR_REASON_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERROR_REASON_INVALID\x10\x01\x12\x1f\n" +

@@ -1485,8 +1485,12 @@ type Disk struct {
 	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
 	// How often a page of 4 KiB on the disk did not match its checksum.
 	ChecksumErrors uint64 `protobuf:"varint,9,opt,name=checksum_errors,json=checksumErrors,proto3" json:"checksum_errors,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The disk is on LUKS, whether Argon or the host unlocks it.
+	Encrypted bool `protobuf:"varint,10,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
+	// The UUID of the LUKS volume, if the cluster holds its key.
+	KeyId         string `protobuf:"bytes,11,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Disk) Reset() {
@@ -1580,6 +1584,20 @@ func (x *Disk) GetChecksumErrors() uint64 {
 		return x.ChecksumErrors
 	}
 	return 0
+}
+
+func (x *Disk) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
+}
+
+func (x *Disk) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
 }
 
 // DiskUsage is the measured usage of one disk.
@@ -2410,7 +2428,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"Encryption\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x01 \x01(\tR\tpublicKey\x12\x1b\n" +
-	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xff\x01\n" +
+	"\tin_kernel\x18\x02 \x01(\bR\binKernel\"\xb4\x02\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x120\n" +
@@ -2420,7 +2438,10 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\aleaving\x18\x06 \x01(\bR\aleaving\x12\x1a\n" +
 	"\bhardware\x18\a \x01(\tR\bhardware\x12\x0e\n" +
 	"\x02id\x18\b \x01(\tR\x02id\x12'\n" +
-	"\x0fchecksum_errors\x18\t \x01(\x04R\x0echecksumErrors\"\xa3\x01\n" +
+	"\x0fchecksum_errors\x18\t \x01(\x04R\x0echecksumErrors\x12\x1c\n" +
+	"\tencrypted\x18\n" +
+	" \x01(\bR\tencrypted\x12\x15\n" +
+	"\x06key_id\x18\v \x01(\tR\x05keyId\"\xa3\x01\n" +
 	"\tDiskUsage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +

@@ -37,7 +37,13 @@ type AddDiskRequest struct {
 	// leave it unset.
 	AttachOnly bool `protobuf:"varint,5,opt,name=attach_only,json=attachOnly,proto3" json:"attach_only,omitempty"`
 	// Add the device to this Ceph store as an OSD, instead of using it for replicas.
-	Store         string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
+	Store string `protobuf:"bytes,6,opt,name=store,proto3" json:"store,omitempty"`
+	// Encrypt an empty device with LUKS2.
+	Encrypt bool `protobuf:"varint,7,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
+	// Unlocks an encrypted disk whose key the cluster does not have. With attach_only, it is the disk's key in any case.
+	RecoveryKey string `protobuf:"bytes,8,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	// With attach_only: the UUID for a new LUKS volume.
+	KeyId         string `protobuf:"bytes,9,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -114,6 +120,27 @@ func (x *AddDiskRequest) GetStore() string {
 	return ""
 }
 
+func (x *AddDiskRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
+}
+
+func (x *AddDiskRequest) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
+func (x *AddDiskRequest) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
 type AddDiskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A one-line description of what was found at the path.
@@ -134,7 +161,11 @@ type AddDiskResponse struct {
 	// Remedies for the problems that this message describes.
 	Hints []*Hint `protobuf:"bytes,8,rep,name=hints,proto3" json:"hints,omitempty"`
 	// The size of a device that is added to a Ceph store.
-	SizeBytes     uint64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// See Disk.key_id.
+	KeyId string `protobuf:"bytes,10,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	// The recovery key of a disk that this call has encrypted.
+	RecoveryKey   string `protobuf:"bytes,11,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -232,6 +263,20 @@ func (x *AddDiskResponse) GetSizeBytes() uint64 {
 	return 0
 }
 
+func (x *AddDiskResponse) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
+func (x *AddDiskResponse) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
 // DiskLabel identifies an Argon disk and the server that last used it.
 type DiskLabel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -319,7 +364,27 @@ type FoundReplica struct {
 	Incarnation uint64                 `protobuf:"varint,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	SnapshotIds []uint32               `protobuf:"varint,5,rep,packed,name=snapshot_ids,json=snapshotIds,proto3" json:"snapshot_ids,omitempty"`
 	// The replica reads unmodified blocks from the volume's base.
-	Based         bool `protobuf:"varint,6,opt,name=based,proto3" json:"based,omitempty"`
+	Based     bool   `protobuf:"varint,6,opt,name=based,proto3" json:"based,omitempty"`
+	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The disk that holds the replica, if it is attached.
+	Disk string `protobuf:"bytes,8,opt,name=disk,proto3" json:"disk,omitempty"`
+	// The replica is the file of a local volume.
+	Local bool `protobuf:"varint,9,opt,name=local,proto3" json:"local,omitempty"`
+	// The replica has no unfinished resync, and no write to it has failed.
+	Complete bool `protobuf:"varint,10,opt,name=complete,proto3" json:"complete,omitempty"`
+	// The replica's last session ended cleanly.
+	Clean bool `protobuf:"varint,11,opt,name=clean,proto3" json:"clean,omitempty"`
+	// The replica may have lost unflushed writes since it stored its roster.
+	Restarted bool `protobuf:"varint,12,opt,name=restarted,proto3" json:"restarted,omitempty"`
+	// The ID, generation and size of each snapshot, oldest first. The state is READY unless a power failure may have
+	// interrupted the snapshot.
+	Snapshots []*Snapshot `protobuf:"bytes,13,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// The generation in which the replica was last told that it is in sync, or 0 if it never was.
+	RosterGeneration uint64 `protobuf:"varint,14,opt,name=roster_generation,json=rosterGeneration,proto3" json:"roster_generation,omitempty"`
+	// The volume's replicas at that time.
+	RosterReplicaIds []uint32 `protobuf:"varint,15,rep,packed,name=roster_replica_ids,json=rosterReplicaIds,proto3" json:"roster_replica_ids,omitempty"`
+	// The snapshot of a rollback that may not have finished, or 0.
+	RollbackTo    uint32 `protobuf:"varint,16,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +461,280 @@ func (x *FoundReplica) GetBased() bool {
 	return false
 }
 
+func (x *FoundReplica) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *FoundReplica) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *FoundReplica) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+func (x *FoundReplica) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+func (x *FoundReplica) GetClean() bool {
+	if x != nil {
+		return x.Clean
+	}
+	return false
+}
+
+func (x *FoundReplica) GetRestarted() bool {
+	if x != nil {
+		return x.Restarted
+	}
+	return false
+}
+
+func (x *FoundReplica) GetSnapshots() []*Snapshot {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
+func (x *FoundReplica) GetRosterGeneration() uint64 {
+	if x != nil {
+		return x.RosterGeneration
+	}
+	return 0
+}
+
+func (x *FoundReplica) GetRosterReplicaIds() []uint32 {
+	if x != nil {
+		return x.RosterReplicaIds
+	}
+	return nil
+}
+
+func (x *FoundReplica) GetRollbackTo() uint32 {
+	if x != nil {
+		return x.RollbackTo
+	}
+	return 0
+}
+
+type GetDiskRecoveryKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server's name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Disk          string `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetDiskRecoveryKeyRequest) Reset() {
+	*x = GetDiskRecoveryKeyRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetDiskRecoveryKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetDiskRecoveryKeyRequest) ProtoMessage() {}
+
+func (x *GetDiskRecoveryKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetDiskRecoveryKeyRequest.ProtoReflect.Descriptor instead.
+func (*GetDiskRecoveryKeyRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetDiskRecoveryKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetDiskRecoveryKeyRequest) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+type GetDiskRecoveryKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// During a rotation, there are several lines, one of which unlocks the disk.
+	RecoveryKey   string `protobuf:"bytes,1,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetDiskRecoveryKeyResponse) Reset() {
+	*x = GetDiskRecoveryKeyResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetDiskRecoveryKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetDiskRecoveryKeyResponse) ProtoMessage() {}
+
+func (x *GetDiskRecoveryKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetDiskRecoveryKeyResponse.ProtoReflect.Descriptor instead.
+func (*GetDiskRecoveryKeyResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GetDiskRecoveryKeyResponse) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
+type RotateDiskKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Disk string `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Needed only if the cluster's key does not unlock the disk, as after a restore of the catalog.
+	RecoveryKey   string `protobuf:"bytes,3,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateDiskKeyRequest) Reset() {
+	*x = RotateDiskKeyRequest{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateDiskKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateDiskKeyRequest) ProtoMessage() {}
+
+func (x *RotateDiskKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateDiskKeyRequest.ProtoReflect.Descriptor instead.
+func (*RotateDiskKeyRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RotateDiskKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RotateDiskKeyRequest) GetDisk() string {
+	if x != nil {
+		return x.Disk
+	}
+	return ""
+}
+
+func (x *RotateDiskKeyRequest) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
+type RotateDiskKeyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RecoveryKey   string                 `protobuf:"bytes,1,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateDiskKeyResponse) Reset() {
+	*x = RotateDiskKeyResponse{}
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateDiskKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateDiskKeyResponse) ProtoMessage() {}
+
+func (x *RotateDiskKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateDiskKeyResponse.ProtoReflect.Descriptor instead.
+func (*RotateDiskKeyResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RotateDiskKeyResponse) GetRecoveryKey() string {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return ""
+}
+
 type SetDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The server's name.
@@ -411,7 +750,7 @@ type SetDiskRequest struct {
 
 func (x *SetDiskRequest) Reset() {
 	*x = SetDiskRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +762,7 @@ func (x *SetDiskRequest) String() string {
 func (*SetDiskRequest) ProtoMessage() {}
 
 func (x *SetDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[4]
+	mi := &file_argon_v1_server_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +775,7 @@ func (x *SetDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDiskRequest.ProtoReflect.Descriptor instead.
 func (*SetDiskRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SetDiskRequest) GetName() string {
@@ -483,7 +822,7 @@ type SetDiskResponse struct {
 
 func (x *SetDiskResponse) Reset() {
 	*x = SetDiskResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +834,7 @@ func (x *SetDiskResponse) String() string {
 func (*SetDiskResponse) ProtoMessage() {}
 
 func (x *SetDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[5]
+	mi := &file_argon_v1_server_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +847,7 @@ func (x *SetDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetDiskResponse.ProtoReflect.Descriptor instead.
 func (*SetDiskResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetDiskResponse) GetServer() *ServerView {
@@ -542,7 +881,7 @@ type DiskView struct {
 
 func (x *DiskView) Reset() {
 	*x = DiskView{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +893,7 @@ func (x *DiskView) String() string {
 func (*DiskView) ProtoMessage() {}
 
 func (x *DiskView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[6]
+	mi := &file_argon_v1_server_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +906,7 @@ func (x *DiskView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskView.ProtoReflect.Descriptor instead.
 func (*DiskView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiskView) GetServer() string {
@@ -645,7 +984,7 @@ type FindRouteRequest struct {
 
 func (x *FindRouteRequest) Reset() {
 	*x = FindRouteRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +996,7 @@ func (x *FindRouteRequest) String() string {
 func (*FindRouteRequest) ProtoMessage() {}
 
 func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[7]
+	mi := &file_argon_v1_server_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +1009,7 @@ func (x *FindRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteRequest.ProtoReflect.Descriptor instead.
 func (*FindRouteRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FindRouteRequest) GetServer() string {
@@ -699,7 +1038,7 @@ type FindRouteResponse struct {
 
 func (x *FindRouteResponse) Reset() {
 	*x = FindRouteResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +1050,7 @@ func (x *FindRouteResponse) String() string {
 func (*FindRouteResponse) ProtoMessage() {}
 
 func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[8]
+	mi := &file_argon_v1_server_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +1063,7 @@ func (x *FindRouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRouteResponse.ProtoReflect.Descriptor instead.
 func (*FindRouteResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FindRouteResponse) GetSource() string {
@@ -753,7 +1092,7 @@ type DiagnoseRequest struct {
 
 func (x *DiagnoseRequest) Reset() {
 	*x = DiagnoseRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +1104,7 @@ func (x *DiagnoseRequest) String() string {
 func (*DiagnoseRequest) ProtoMessage() {}
 
 func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[9]
+	mi := &file_argon_v1_server_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +1117,7 @@ func (x *DiagnoseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseRequest.ProtoReflect.Descriptor instead.
 func (*DiagnoseRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DiagnoseRequest) GetServer() string {
@@ -808,7 +1147,7 @@ type DiagnoseResponse struct {
 
 func (x *DiagnoseResponse) Reset() {
 	*x = DiagnoseResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -820,7 +1159,7 @@ func (x *DiagnoseResponse) String() string {
 func (*DiagnoseResponse) ProtoMessage() {}
 
 func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[10]
+	mi := &file_argon_v1_server_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -833,7 +1172,7 @@ func (x *DiagnoseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnoseResponse.ProtoReflect.Descriptor instead.
 func (*DiagnoseResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DiagnoseResponse) GetFile() string {
@@ -888,7 +1227,7 @@ type ServerView struct {
 
 func (x *ServerView) Reset() {
 	*x = ServerView{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +1239,7 @@ func (x *ServerView) String() string {
 func (*ServerView) ProtoMessage() {}
 
 func (x *ServerView) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[11]
+	mi := &file_argon_v1_server_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1252,7 @@ func (x *ServerView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerView.ProtoReflect.Descriptor instead.
 func (*ServerView) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ServerView) GetServer() *Server {
@@ -1025,7 +1364,7 @@ type ServerEndpoint struct {
 
 func (x *ServerEndpoint) Reset() {
 	*x = ServerEndpoint{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1376,7 @@ func (x *ServerEndpoint) String() string {
 func (*ServerEndpoint) ProtoMessage() {}
 
 func (x *ServerEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[12]
+	mi := &file_argon_v1_server_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1389,7 @@ func (x *ServerEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerEndpoint.ProtoReflect.Descriptor instead.
 func (*ServerEndpoint) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ServerEndpoint) GetServerId() string {
@@ -1128,7 +1467,7 @@ type ReadLogRequest struct {
 
 func (x *ReadLogRequest) Reset() {
 	*x = ReadLogRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1479,7 @@ func (x *ReadLogRequest) String() string {
 func (*ReadLogRequest) ProtoMessage() {}
 
 func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[13]
+	mi := &file_argon_v1_server_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1492,7 @@ func (x *ReadLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReadLogRequest) GetServer() string {
@@ -1203,7 +1542,7 @@ type ReadLogResponse struct {
 
 func (x *ReadLogResponse) Reset() {
 	*x = ReadLogResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1554,7 @@ func (x *ReadLogResponse) String() string {
 func (*ReadLogResponse) ProtoMessage() {}
 
 func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[14]
+	mi := &file_argon_v1_server_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1567,7 @@ func (x *ReadLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogResponse.ProtoReflect.Descriptor instead.
 func (*ReadLogResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReadLogResponse) GetLines() []string {
@@ -1261,7 +1600,7 @@ type SetServerRequest struct {
 
 func (x *SetServerRequest) Reset() {
 	*x = SetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1612,7 @@ func (x *SetServerRequest) String() string {
 func (*SetServerRequest) ProtoMessage() {}
 
 func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[15]
+	mi := &file_argon_v1_server_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1625,7 @@ func (x *SetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetServerRequest) GetName() string {
@@ -1337,7 +1676,7 @@ type SetServerRolesRequest struct {
 
 func (x *SetServerRolesRequest) Reset() {
 	*x = SetServerRolesRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1688,7 @@ func (x *SetServerRolesRequest) String() string {
 func (*SetServerRolesRequest) ProtoMessage() {}
 
 func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[16]
+	mi := &file_argon_v1_server_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1701,7 @@ func (x *SetServerRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesRequest.ProtoReflect.Descriptor instead.
 func (*SetServerRolesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetServerRolesRequest) GetName() string {
@@ -1395,7 +1734,7 @@ type SetServerRolesResponse struct {
 
 func (x *SetServerRolesResponse) Reset() {
 	*x = SetServerRolesResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1746,7 @@ func (x *SetServerRolesResponse) String() string {
 func (*SetServerRolesResponse) ProtoMessage() {}
 
 func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[17]
+	mi := &file_argon_v1_server_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1759,7 @@ func (x *SetServerRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerRolesResponse.ProtoReflect.Descriptor instead.
 func (*SetServerRolesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetServerRolesResponse) GetServer() *ServerView {
@@ -1440,7 +1779,7 @@ type SetServerResponse struct {
 
 func (x *SetServerResponse) Reset() {
 	*x = SetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1791,7 @@ func (x *SetServerResponse) String() string {
 func (*SetServerResponse) ProtoMessage() {}
 
 func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[18]
+	mi := &file_argon_v1_server_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1804,7 @@ func (x *SetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServerResponse.ProtoReflect.Descriptor instead.
 func (*SetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetServerResponse) GetServer() *ServerView {
@@ -1485,7 +1824,7 @@ type DiscoverServersRequest struct {
 
 func (x *DiscoverServersRequest) Reset() {
 	*x = DiscoverServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1836,7 @@ func (x *DiscoverServersRequest) String() string {
 func (*DiscoverServersRequest) ProtoMessage() {}
 
 func (x *DiscoverServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[19]
+	mi := &file_argon_v1_server_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1849,7 @@ func (x *DiscoverServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscoverServersRequest.ProtoReflect.Descriptor instead.
 func (*DiscoverServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DiscoverServersRequest) GetAddresses() []string {
@@ -1530,7 +1869,7 @@ type DiscoverServersResponse struct {
 
 func (x *DiscoverServersResponse) Reset() {
 	*x = DiscoverServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1542,7 +1881,7 @@ func (x *DiscoverServersResponse) String() string {
 func (*DiscoverServersResponse) ProtoMessage() {}
 
 func (x *DiscoverServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[20]
+	mi := &file_argon_v1_server_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,7 +1894,7 @@ func (x *DiscoverServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscoverServersResponse.ProtoReflect.Descriptor instead.
 func (*DiscoverServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DiscoverServersResponse) GetDiscovered() []*ServerEndpoint {
@@ -1581,7 +1920,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1932,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[21]
+	mi := &file_argon_v1_server_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1945,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListServersRequest) GetPageSize() uint32 {
@@ -1648,7 +1987,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1999,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[22]
+	mi := &file_argon_v1_server_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +2012,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListServersResponse) GetServers() []*ServerView {
@@ -1699,7 +2038,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +2050,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[23]
+	mi := &file_argon_v1_server_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +2063,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetServerRequest) GetName() string {
@@ -1743,7 +2082,7 @@ type GetServerResponse struct {
 
 func (x *GetServerResponse) Reset() {
 	*x = GetServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +2094,7 @@ func (x *GetServerResponse) String() string {
 func (*GetServerResponse) ProtoMessage() {}
 
 func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[24]
+	mi := &file_argon_v1_server_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +2107,7 @@ func (x *GetServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerResponse.ProtoReflect.Descriptor instead.
 func (*GetServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetServerResponse) GetServer() *ServerView {
@@ -1791,7 +2130,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1803,7 +2142,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[25]
+	mi := &file_argon_v1_server_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1816,7 +2155,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveServerRequest) GetName() string {
@@ -1848,7 +2187,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1860,7 +2199,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[26]
+	mi := &file_argon_v1_server_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,7 +2212,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
 }
 
 type ConfirmServerOffRequest struct {
@@ -1887,7 +2226,7 @@ type ConfirmServerOffRequest struct {
 
 func (x *ConfirmServerOffRequest) Reset() {
 	*x = ConfirmServerOffRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +2238,7 @@ func (x *ConfirmServerOffRequest) String() string {
 func (*ConfirmServerOffRequest) ProtoMessage() {}
 
 func (x *ConfirmServerOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[27]
+	mi := &file_argon_v1_server_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +2251,7 @@ func (x *ConfirmServerOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmServerOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmServerOffRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ConfirmServerOffRequest) GetName() string {
@@ -1939,7 +2278,7 @@ type ConfirmServerOffResponse struct {
 
 func (x *ConfirmServerOffResponse) Reset() {
 	*x = ConfirmServerOffResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1951,7 +2290,7 @@ func (x *ConfirmServerOffResponse) String() string {
 func (*ConfirmServerOffResponse) ProtoMessage() {}
 
 func (x *ConfirmServerOffResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[28]
+	mi := &file_argon_v1_server_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1964,7 +2303,7 @@ func (x *ConfirmServerOffResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmServerOffResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmServerOffResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ConfirmServerOffResponse) GetReleased() []string {
@@ -1992,7 +2331,7 @@ type DrainServerRequest struct {
 
 func (x *DrainServerRequest) Reset() {
 	*x = DrainServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2343,7 @@ func (x *DrainServerRequest) String() string {
 func (*DrainServerRequest) ProtoMessage() {}
 
 func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[29]
+	mi := &file_argon_v1_server_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2356,7 @@ func (x *DrainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerRequest.ProtoReflect.Descriptor instead.
 func (*DrainServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DrainServerRequest) GetName() string {
@@ -2064,7 +2403,7 @@ type DrainServerResponse struct {
 
 func (x *DrainServerResponse) Reset() {
 	*x = DrainServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2415,7 @@ func (x *DrainServerResponse) String() string {
 func (*DrainServerResponse) ProtoMessage() {}
 
 func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[30]
+	mi := &file_argon_v1_server_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2428,7 @@ func (x *DrainServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainServerResponse.ProtoReflect.Descriptor instead.
 func (*DrainServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DrainServerResponse) GetServer() *ServerView {
@@ -2111,7 +2450,7 @@ type ActivateServerRequest struct {
 
 func (x *ActivateServerRequest) Reset() {
 	*x = ActivateServerRequest{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2462,7 @@ func (x *ActivateServerRequest) String() string {
 func (*ActivateServerRequest) ProtoMessage() {}
 
 func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[31]
+	mi := &file_argon_v1_server_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2475,7 @@ func (x *ActivateServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerRequest.ProtoReflect.Descriptor instead.
 func (*ActivateServerRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ActivateServerRequest) GetName() string {
@@ -2162,7 +2501,7 @@ type ActivateServerResponse struct {
 
 func (x *ActivateServerResponse) Reset() {
 	*x = ActivateServerResponse{}
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2174,7 +2513,7 @@ func (x *ActivateServerResponse) String() string {
 func (*ActivateServerResponse) ProtoMessage() {}
 
 func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_server_service_proto_msgTypes[32]
+	mi := &file_argon_v1_server_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2187,7 +2526,7 @@ func (x *ActivateServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivateServerResponse.ProtoReflect.Descriptor instead.
 func (*ActivateServerResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_server_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ActivateServerResponse) GetServer() *ServerView {
@@ -2201,7 +2540,7 @@ var File_argon_v1_server_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x14argon/v1/store.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x01\n" +
+	"\x1dargon/v1/server_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfb\x01\n" +
 	"\x0eAddDiskRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -2209,7 +2548,10 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vattach_only\x18\x05 \x01(\bR\n" +
 	"attachOnly\x12\x14\n" +
-	"\x05store\x18\x06 \x01(\tR\x05store\"\xb3\x02\n" +
+	"\x05store\x18\x06 \x01(\tR\x05store\x12\x18\n" +
+	"\aencrypt\x18\a \x01(\bR\aencrypt\x12&\n" +
+	"\frecovery_key\x18\b \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\x12\x15\n" +
+	"\x06key_id\x18\t \x01(\tR\x05keyId\"\xf2\x02\n" +
 	"\x0fAddDiskResponse\x12\x14\n" +
 	"\x05found\x18\x01 \x01(\tR\x05found\x12\x18\n" +
 	"\aformats\x18\x02 \x01(\bR\aformats\x12\x12\n" +
@@ -2220,14 +2562,17 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\battached\x18\a \x01(\bR\battached\x12$\n" +
 	"\x05hints\x18\b \x03(\v2\x0e.argon.v1.HintR\x05hints\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\t \x01(\x04R\tsizeBytes\"\x81\x01\n" +
+	"size_bytes\x18\t \x01(\x04R\tsizeBytes\x12\x15\n" +
+	"\x06key_id\x18\n" +
+	" \x01(\tR\x05keyId\x12&\n" +
+	"\frecovery_key\x18\v \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"\x81\x01\n" +
 	"\tDiskLabel\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1b\n" +
 	"\tserver_id\x18\x03 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
-	"\x05class\x18\x05 \x01(\tR\x05class\"\xc8\x01\n" +
+	"\x05class\x18\x05 \x01(\tR\x05class\"\x8f\x04\n" +
 	"\fFoundReplica\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
 	"\n" +
@@ -2235,7 +2580,31 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\fsealed_epoch\x18\x03 \x01(\x04R\vsealedEpoch\x12 \n" +
 	"\vincarnation\x18\x04 \x01(\x04R\vincarnation\x12!\n" +
 	"\fsnapshot_ids\x18\x05 \x03(\rR\vsnapshotIds\x12\x14\n" +
-	"\x05based\x18\x06 \x01(\bR\x05based\"\xa4\x01\n" +
+	"\x05based\x18\x06 \x01(\bR\x05based\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x12\n" +
+	"\x04disk\x18\b \x01(\tR\x04disk\x12\x14\n" +
+	"\x05local\x18\t \x01(\bR\x05local\x12\x1a\n" +
+	"\bcomplete\x18\n" +
+	" \x01(\bR\bcomplete\x12\x14\n" +
+	"\x05clean\x18\v \x01(\bR\x05clean\x12\x1c\n" +
+	"\trestarted\x18\f \x01(\bR\trestarted\x120\n" +
+	"\tsnapshots\x18\r \x03(\v2\x12.argon.v1.SnapshotR\tsnapshots\x12+\n" +
+	"\x11roster_generation\x18\x0e \x01(\x04R\x10rosterGeneration\x12,\n" +
+	"\x12roster_replica_ids\x18\x0f \x03(\rR\x10rosterReplicaIds\x12\x1f\n" +
+	"\vrollback_to\x18\x10 \x01(\rR\n" +
+	"rollbackTo\"C\n" +
+	"\x19GetDiskRecoveryKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\tR\x04disk\"D\n" +
+	"\x1aGetDiskRecoveryKeyResponse\x12&\n" +
+	"\frecovery_key\x18\x01 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"f\n" +
+	"\x14RotateDiskKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\tR\x04disk\x12&\n" +
+	"\frecovery_key\x18\x03 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"?\n" +
+	"\x15RotateDiskKeyResponse\x12&\n" +
+	"\frecovery_key\x18\x01 \x01(\tB\x03\x80\x01\x01R\vrecoveryKey\"\xa4\x01\n" +
 	"\x0eSetDiskRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x19\n" +
@@ -2364,8 +2733,7 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"F\n" +
 	"\x16ActivateServerResponse\x12,\n" +
-	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\xe0\n" +
-	"\n" +
+	"\x06server\x18\x01 \x01(\v2\x14.argon.v1.ServerViewR\x06server2\xbf\f\n" +
 	"\rServerService\x12b\n" +
 	"\vListServers\x12\x1c.argon.v1.ListServersRequest\x1a\x1d.argon.v1.ListServersResponse\"\x16\x8a\xb5\x18\x12\n" +
 	"\x06server\x10\x01\x18\x01 \x018\x04@\x01\x12\\\n" +
@@ -2392,6 +2760,10 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\tFindRoute\x12\x1a.argon.v1.FindRouteRequest\x1a\x1b.argon.v1.FindRouteResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\x01\x18\x018\x02@\x01\x12T\n" +
 	"\aAddDisk\x12\x18.argon.v1.AddDiskRequest\x1a\x19.argon.v1.AddDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\a\x18\x018\x02@\x04\x12u\n" +
+	"\x12GetDiskRecoveryKey\x12#.argon.v1.GetDiskRecoveryKeyRequest\x1a$.argon.v1.GetDiskRecoveryKeyResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x03\x18\x018\x02@\x04\x12f\n" +
+	"\rRotateDiskKey\x12\x1e.argon.v1.RotateDiskKeyRequest\x1a\x1f.argon.v1.RotateDiskKeyResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04\x12T\n" +
 	"\aSetDisk\x12\x18.argon.v1.SetDiskRequest\x1a\x19.argon.v1.SetDiskResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06server\x10\a\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
@@ -2408,108 +2780,118 @@ func file_argon_v1_server_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_server_service_proto_rawDescData
 }
 
-var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_argon_v1_server_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_argon_v1_server_service_proto_goTypes = []any{
-	(*AddDiskRequest)(nil),           // 0: argon.v1.AddDiskRequest
-	(*AddDiskResponse)(nil),          // 1: argon.v1.AddDiskResponse
-	(*DiskLabel)(nil),                // 2: argon.v1.DiskLabel
-	(*FoundReplica)(nil),             // 3: argon.v1.FoundReplica
-	(*SetDiskRequest)(nil),           // 4: argon.v1.SetDiskRequest
-	(*SetDiskResponse)(nil),          // 5: argon.v1.SetDiskResponse
-	(*DiskView)(nil),                 // 6: argon.v1.DiskView
-	(*FindRouteRequest)(nil),         // 7: argon.v1.FindRouteRequest
-	(*FindRouteResponse)(nil),        // 8: argon.v1.FindRouteResponse
-	(*DiagnoseRequest)(nil),          // 9: argon.v1.DiagnoseRequest
-	(*DiagnoseResponse)(nil),         // 10: argon.v1.DiagnoseResponse
-	(*ServerView)(nil),               // 11: argon.v1.ServerView
-	(*ServerEndpoint)(nil),           // 12: argon.v1.ServerEndpoint
-	(*ReadLogRequest)(nil),           // 13: argon.v1.ReadLogRequest
-	(*ReadLogResponse)(nil),          // 14: argon.v1.ReadLogResponse
-	(*SetServerRequest)(nil),         // 15: argon.v1.SetServerRequest
-	(*SetServerRolesRequest)(nil),    // 16: argon.v1.SetServerRolesRequest
-	(*SetServerRolesResponse)(nil),   // 17: argon.v1.SetServerRolesResponse
-	(*SetServerResponse)(nil),        // 18: argon.v1.SetServerResponse
-	(*DiscoverServersRequest)(nil),   // 19: argon.v1.DiscoverServersRequest
-	(*DiscoverServersResponse)(nil),  // 20: argon.v1.DiscoverServersResponse
-	(*ListServersRequest)(nil),       // 21: argon.v1.ListServersRequest
-	(*ListServersResponse)(nil),      // 22: argon.v1.ListServersResponse
-	(*GetServerRequest)(nil),         // 23: argon.v1.GetServerRequest
-	(*GetServerResponse)(nil),        // 24: argon.v1.GetServerResponse
-	(*RemoveServerRequest)(nil),      // 25: argon.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),     // 26: argon.v1.RemoveServerResponse
-	(*ConfirmServerOffRequest)(nil),  // 27: argon.v1.ConfirmServerOffRequest
-	(*ConfirmServerOffResponse)(nil), // 28: argon.v1.ConfirmServerOffResponse
-	(*DrainServerRequest)(nil),       // 29: argon.v1.DrainServerRequest
-	(*DrainServerResponse)(nil),      // 30: argon.v1.DrainServerResponse
-	(*ActivateServerRequest)(nil),    // 31: argon.v1.ActivateServerRequest
-	(*ActivateServerResponse)(nil),   // 32: argon.v1.ActivateServerResponse
-	nil,                              // 33: argon.v1.SetServerRequest.LabelsEntry
-	(*Hint)(nil),                     // 34: argon.v1.Hint
-	(*Disk)(nil),                     // 35: argon.v1.Disk
-	(*DiskUsage)(nil),                // 36: argon.v1.DiskUsage
-	(CephDiskPhase)(0),               // 37: argon.v1.CephDiskPhase
-	(*Server)(nil),                   // 38: argon.v1.Server
-	(*Resources)(nil),                // 39: argon.v1.Resources
-	(*Usage)(nil),                    // 40: argon.v1.Usage
-	(*timestamppb.Timestamp)(nil),    // 41: google.protobuf.Timestamp
-	(Role)(0),                        // 42: argon.v1.Role
+	(*AddDiskRequest)(nil),             // 0: argon.v1.AddDiskRequest
+	(*AddDiskResponse)(nil),            // 1: argon.v1.AddDiskResponse
+	(*DiskLabel)(nil),                  // 2: argon.v1.DiskLabel
+	(*FoundReplica)(nil),               // 3: argon.v1.FoundReplica
+	(*GetDiskRecoveryKeyRequest)(nil),  // 4: argon.v1.GetDiskRecoveryKeyRequest
+	(*GetDiskRecoveryKeyResponse)(nil), // 5: argon.v1.GetDiskRecoveryKeyResponse
+	(*RotateDiskKeyRequest)(nil),       // 6: argon.v1.RotateDiskKeyRequest
+	(*RotateDiskKeyResponse)(nil),      // 7: argon.v1.RotateDiskKeyResponse
+	(*SetDiskRequest)(nil),             // 8: argon.v1.SetDiskRequest
+	(*SetDiskResponse)(nil),            // 9: argon.v1.SetDiskResponse
+	(*DiskView)(nil),                   // 10: argon.v1.DiskView
+	(*FindRouteRequest)(nil),           // 11: argon.v1.FindRouteRequest
+	(*FindRouteResponse)(nil),          // 12: argon.v1.FindRouteResponse
+	(*DiagnoseRequest)(nil),            // 13: argon.v1.DiagnoseRequest
+	(*DiagnoseResponse)(nil),           // 14: argon.v1.DiagnoseResponse
+	(*ServerView)(nil),                 // 15: argon.v1.ServerView
+	(*ServerEndpoint)(nil),             // 16: argon.v1.ServerEndpoint
+	(*ReadLogRequest)(nil),             // 17: argon.v1.ReadLogRequest
+	(*ReadLogResponse)(nil),            // 18: argon.v1.ReadLogResponse
+	(*SetServerRequest)(nil),           // 19: argon.v1.SetServerRequest
+	(*SetServerRolesRequest)(nil),      // 20: argon.v1.SetServerRolesRequest
+	(*SetServerRolesResponse)(nil),     // 21: argon.v1.SetServerRolesResponse
+	(*SetServerResponse)(nil),          // 22: argon.v1.SetServerResponse
+	(*DiscoverServersRequest)(nil),     // 23: argon.v1.DiscoverServersRequest
+	(*DiscoverServersResponse)(nil),    // 24: argon.v1.DiscoverServersResponse
+	(*ListServersRequest)(nil),         // 25: argon.v1.ListServersRequest
+	(*ListServersResponse)(nil),        // 26: argon.v1.ListServersResponse
+	(*GetServerRequest)(nil),           // 27: argon.v1.GetServerRequest
+	(*GetServerResponse)(nil),          // 28: argon.v1.GetServerResponse
+	(*RemoveServerRequest)(nil),        // 29: argon.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 30: argon.v1.RemoveServerResponse
+	(*ConfirmServerOffRequest)(nil),    // 31: argon.v1.ConfirmServerOffRequest
+	(*ConfirmServerOffResponse)(nil),   // 32: argon.v1.ConfirmServerOffResponse
+	(*DrainServerRequest)(nil),         // 33: argon.v1.DrainServerRequest
+	(*DrainServerResponse)(nil),        // 34: argon.v1.DrainServerResponse
+	(*ActivateServerRequest)(nil),      // 35: argon.v1.ActivateServerRequest
+	(*ActivateServerResponse)(nil),     // 36: argon.v1.ActivateServerResponse
+	nil,                                // 37: argon.v1.SetServerRequest.LabelsEntry
+	(*Hint)(nil),                       // 38: argon.v1.Hint
+	(*Snapshot)(nil),                   // 39: argon.v1.Snapshot
+	(*Disk)(nil),                       // 40: argon.v1.Disk
+	(*DiskUsage)(nil),                  // 41: argon.v1.DiskUsage
+	(CephDiskPhase)(0),                 // 42: argon.v1.CephDiskPhase
+	(*Server)(nil),                     // 43: argon.v1.Server
+	(*Resources)(nil),                  // 44: argon.v1.Resources
+	(*Usage)(nil),                      // 45: argon.v1.Usage
+	(*timestamppb.Timestamp)(nil),      // 46: google.protobuf.Timestamp
+	(Role)(0),                          // 47: argon.v1.Role
 }
 var file_argon_v1_server_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.AddDiskResponse.label:type_name -> argon.v1.DiskLabel
 	3,  // 1: argon.v1.AddDiskResponse.replicas:type_name -> argon.v1.FoundReplica
-	34, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
-	11, // 3: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
-	35, // 4: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
-	36, // 5: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
-	37, // 6: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
-	38, // 7: argon.v1.ServerView.server:type_name -> argon.v1.Server
-	39, // 8: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
-	40, // 9: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
-	6,  // 10: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
-	34, // 11: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
-	41, // 12: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
-	33, // 13: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
-	42, // 14: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
-	11, // 15: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
-	11, // 16: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
-	12, // 17: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
-	11, // 18: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
-	11, // 19: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 20: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
-	11, // 21: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
-	21, // 22: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
-	23, // 23: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
-	25, // 24: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
-	27, // 25: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
-	29, // 26: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
-	31, // 27: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
-	15, // 28: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
-	16, // 29: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
-	19, // 30: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
-	13, // 31: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
-	9,  // 32: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
-	7,  // 33: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
-	0,  // 34: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
-	4,  // 35: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
-	22, // 36: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
-	24, // 37: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
-	26, // 38: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
-	28, // 39: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
-	30, // 40: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
-	32, // 41: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
-	18, // 42: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
-	17, // 43: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
-	20, // 44: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
-	14, // 45: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
-	10, // 46: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
-	8,  // 47: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
-	1,  // 48: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
-	5,  // 49: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
-	36, // [36:50] is the sub-list for method output_type
-	22, // [22:36] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	38, // 2: argon.v1.AddDiskResponse.hints:type_name -> argon.v1.Hint
+	39, // 3: argon.v1.FoundReplica.snapshots:type_name -> argon.v1.Snapshot
+	15, // 4: argon.v1.SetDiskResponse.server:type_name -> argon.v1.ServerView
+	40, // 5: argon.v1.DiskView.disk:type_name -> argon.v1.Disk
+	41, // 6: argon.v1.DiskView.usage:type_name -> argon.v1.DiskUsage
+	42, // 7: argon.v1.DiskView.phase:type_name -> argon.v1.CephDiskPhase
+	43, // 8: argon.v1.ServerView.server:type_name -> argon.v1.Server
+	44, // 9: argon.v1.ServerView.allocated:type_name -> argon.v1.Resources
+	45, // 10: argon.v1.ServerView.usage:type_name -> argon.v1.Usage
+	10, // 11: argon.v1.ServerView.disks:type_name -> argon.v1.DiskView
+	38, // 12: argon.v1.ServerView.hints:type_name -> argon.v1.Hint
+	46, // 13: argon.v1.ReadLogRequest.since:type_name -> google.protobuf.Timestamp
+	37, // 14: argon.v1.SetServerRequest.labels:type_name -> argon.v1.SetServerRequest.LabelsEntry
+	47, // 15: argon.v1.SetServerRolesRequest.roles:type_name -> argon.v1.Role
+	15, // 16: argon.v1.SetServerRolesResponse.server:type_name -> argon.v1.ServerView
+	15, // 17: argon.v1.SetServerResponse.server:type_name -> argon.v1.ServerView
+	16, // 18: argon.v1.DiscoverServersResponse.discovered:type_name -> argon.v1.ServerEndpoint
+	15, // 19: argon.v1.ListServersResponse.servers:type_name -> argon.v1.ServerView
+	15, // 20: argon.v1.GetServerResponse.server:type_name -> argon.v1.ServerView
+	15, // 21: argon.v1.DrainServerResponse.server:type_name -> argon.v1.ServerView
+	15, // 22: argon.v1.ActivateServerResponse.server:type_name -> argon.v1.ServerView
+	25, // 23: argon.v1.ServerService.ListServers:input_type -> argon.v1.ListServersRequest
+	27, // 24: argon.v1.ServerService.GetServer:input_type -> argon.v1.GetServerRequest
+	29, // 25: argon.v1.ServerService.RemoveServer:input_type -> argon.v1.RemoveServerRequest
+	31, // 26: argon.v1.ServerService.ConfirmServerOff:input_type -> argon.v1.ConfirmServerOffRequest
+	33, // 27: argon.v1.ServerService.DrainServer:input_type -> argon.v1.DrainServerRequest
+	35, // 28: argon.v1.ServerService.ActivateServer:input_type -> argon.v1.ActivateServerRequest
+	19, // 29: argon.v1.ServerService.SetServer:input_type -> argon.v1.SetServerRequest
+	20, // 30: argon.v1.ServerService.SetServerRoles:input_type -> argon.v1.SetServerRolesRequest
+	23, // 31: argon.v1.ServerService.DiscoverServers:input_type -> argon.v1.DiscoverServersRequest
+	17, // 32: argon.v1.ServerService.ReadLog:input_type -> argon.v1.ReadLogRequest
+	13, // 33: argon.v1.ServerService.Diagnose:input_type -> argon.v1.DiagnoseRequest
+	11, // 34: argon.v1.ServerService.FindRoute:input_type -> argon.v1.FindRouteRequest
+	0,  // 35: argon.v1.ServerService.AddDisk:input_type -> argon.v1.AddDiskRequest
+	4,  // 36: argon.v1.ServerService.GetDiskRecoveryKey:input_type -> argon.v1.GetDiskRecoveryKeyRequest
+	6,  // 37: argon.v1.ServerService.RotateDiskKey:input_type -> argon.v1.RotateDiskKeyRequest
+	8,  // 38: argon.v1.ServerService.SetDisk:input_type -> argon.v1.SetDiskRequest
+	26, // 39: argon.v1.ServerService.ListServers:output_type -> argon.v1.ListServersResponse
+	28, // 40: argon.v1.ServerService.GetServer:output_type -> argon.v1.GetServerResponse
+	30, // 41: argon.v1.ServerService.RemoveServer:output_type -> argon.v1.RemoveServerResponse
+	32, // 42: argon.v1.ServerService.ConfirmServerOff:output_type -> argon.v1.ConfirmServerOffResponse
+	34, // 43: argon.v1.ServerService.DrainServer:output_type -> argon.v1.DrainServerResponse
+	36, // 44: argon.v1.ServerService.ActivateServer:output_type -> argon.v1.ActivateServerResponse
+	22, // 45: argon.v1.ServerService.SetServer:output_type -> argon.v1.SetServerResponse
+	21, // 46: argon.v1.ServerService.SetServerRoles:output_type -> argon.v1.SetServerRolesResponse
+	24, // 47: argon.v1.ServerService.DiscoverServers:output_type -> argon.v1.DiscoverServersResponse
+	18, // 48: argon.v1.ServerService.ReadLog:output_type -> argon.v1.ReadLogResponse
+	14, // 49: argon.v1.ServerService.Diagnose:output_type -> argon.v1.DiagnoseResponse
+	12, // 50: argon.v1.ServerService.FindRoute:output_type -> argon.v1.FindRouteResponse
+	1,  // 51: argon.v1.ServerService.AddDisk:output_type -> argon.v1.AddDiskResponse
+	5,  // 52: argon.v1.ServerService.GetDiskRecoveryKey:output_type -> argon.v1.GetDiskRecoveryKeyResponse
+	7,  // 53: argon.v1.ServerService.RotateDiskKey:output_type -> argon.v1.RotateDiskKeyResponse
+	9,  // 54: argon.v1.ServerService.SetDisk:output_type -> argon.v1.SetDiskResponse
+	39, // [39:55] is the sub-list for method output_type
+	23, // [23:39] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_service_proto_init() }
@@ -2522,14 +2904,15 @@ func file_argon_v1_server_service_proto_init() {
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_server_proto_init()
 	file_argon_v1_store_proto_init()
-	file_argon_v1_server_service_proto_msgTypes[4].OneofWrappers = []any{}
+	file_argon_v1_volume_proto_init()
+	file_argon_v1_server_service_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_service_proto_rawDesc), len(file_argon_v1_server_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

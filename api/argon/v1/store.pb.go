@@ -225,7 +225,9 @@ type StoreSpec struct {
 	// The CephX key, unless external.key_secret is set. A new deployed store generates its own.
 	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	// In an update: the CephX user to switch to.
-	NewUser       string `protobuf:"bytes,6,opt,name=new_user,json=newUser,proto3" json:"new_user,omitempty"`
+	NewUser string `protobuf:"bytes,6,opt,name=new_user,json=newUser,proto3" json:"new_user,omitempty"`
+	// All disks of a deployed store are encrypted, and so is each disk that is added.
+	Encrypted     bool `protobuf:"varint,7,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -300,6 +302,13 @@ func (x *StoreSpec) GetNewUser() string {
 		return x.NewUser
 	}
 	return ""
+}
+
+func (x *StoreSpec) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 // StoreStatus is the observed state of a store. Tenants see only the health, and whether it is the default.
@@ -775,7 +784,9 @@ type CephDisk struct {
 	Up        bool   `protobuf:"varint,9,opt,name=up,proto3" json:"up,omitempty"`
 	UsedBytes uint64 `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	// The condition that delays the disk's drain or removal. Empty if there is none.
-	WaitingFor    string `protobuf:"bytes,11,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	WaitingFor string `protobuf:"bytes,11,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// See Disk.key_id.
+	KeyId         string `protobuf:"bytes,12,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -887,6 +898,13 @@ func (x *CephDisk) GetWaitingFor() string {
 	return ""
 }
 
+func (x *CephDisk) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
 var File_argon_v1_store_proto protoreflect.FileDescriptor
 
 const file_argon_v1_store_proto_rawDesc = "" +
@@ -896,14 +914,15 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
 	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.StoreSpecR\x04spec\x12-\n" +
 	"\x06status\x18\x03 \x01(\v2\x15.argon.v1.StoreStatusR\x06status:$\x92\xb5\x18 \n" +
-	"\x05store\x12\x048\x04@\x01\x1a\x048\x02@\x04*\aabandon2\x02\x18\x01\"\xf0\x01\n" +
+	"\x05store\x12\x048\x04@\x01\x1a\x048\x02@\x04*\aabandon2\x02\x18\x01\"\x94\x02\n" +
 	"\tStoreSpec\x123\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.argon.v1.VolumeStoreB\b\xa0\xb5\x18\x01\xa8\xb5\x18\x01R\x04type\x12\x1a\n" +
 	"\x05disks\x18\x02 \x03(\tB\x04\xa8\xb5\x18\x01R\x05disks\x12 \n" +
 	"\breplicas\x18\x03 \x01(\rB\x04\xa0\xb5\x18\x01R\breplicas\x124\n" +
 	"\bexternal\x18\x04 \x01(\v2\x18.argon.v1.CephConnectionR\bexternal\x12\x19\n" +
 	"\x03key\x18\x05 \x01(\tB\aе\x18\x01\x80\x01\x01R\x03key\x12\x1f\n" +
-	"\bnew_user\x18\x06 \x01(\tB\x04е\x18\x01R\anewUser\"\x93\x06\n" +
+	"\bnew_user\x18\x06 \x01(\tB\x04е\x18\x01R\anewUser\x12\"\n" +
+	"\tencrypted\x18\a \x01(\bB\x04\xa8\xb5\x18\x01R\tencrypted\"\x93\x06\n" +
 	"\vStoreStatus\x12-\n" +
 	"\x06health\x18\x01 \x01(\x0e2\x15.argon.v1.StoreHealthR\x06health\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
@@ -954,7 +973,7 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06joined\x18\x04 \x01(\bR\x06joined\x12\x18\n" +
-	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xb3\x02\n" +
+	"\aproblem\x18\x05 \x01(\tR\aproblem\"\xca\x02\n" +
 	"\bCephDisk\x12\x10\n" +
 	"\x03osd\x18\x01 \x01(\rR\x03osd\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1b\n" +
@@ -970,7 +989,8 @@ const file_argon_v1_store_proto_rawDesc = "" +
 	"used_bytes\x18\n" +
 	" \x01(\x04R\tusedBytes\x12\x1f\n" +
 	"\vwaiting_for\x18\v \x01(\tR\n" +
-	"waitingFor*~\n" +
+	"waitingFor\x12\x15\n" +
+	"\x06key_id\x18\f \x01(\tR\x05keyId*~\n" +
 	"\vStoreHealth\x12\x1c\n" +
 	"\x18STORE_HEALTH_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14STORE_HEALTH_HEALTHY\x10\x01\x12\x19\n" +

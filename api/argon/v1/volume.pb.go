@@ -1468,7 +1468,9 @@ type Storage struct {
 	// its parent's store, a volume with a replica count or with constraints gets the mirror, and any
 	// other new volume gets the cluster's default store. In a volume's update, another store starts a move,
 	// and the current store cancels one. The field is not set in a volume's record.
-	Store         string `protobuf:"bytes,3,opt,name=store,proto3" json:"store,omitempty"`
+	Store string `protobuf:"bytes,3,opt,name=store,proto3" json:"store,omitempty"`
+	// Use only encrypted disks. It is always set in a project that requires encryption.
+	Encrypted     bool `protobuf:"varint,4,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1522,6 +1524,13 @@ func (x *Storage) GetStore() string {
 		return x.Store
 	}
 	return ""
+}
+
+func (x *Storage) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 type Replica struct {
@@ -2375,8 +2384,10 @@ type ReplicaUsage struct {
 	SnapshotBytes uint64 `protobuf:"varint,4,opt,name=snapshot_bytes,json=snapshotBytes,proto3" json:"snapshot_bytes,omitempty"`
 	// The progress of flattening, in bytes of the volume.
 	FlattenedBytes uint64 `protobuf:"varint,5,opt,name=flattened_bytes,json=flattenedBytes,proto3" json:"flattened_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The volume had no record before the replica was measured.
+	Orphaned      bool `protobuf:"varint,6,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicaUsage) Reset() {
@@ -2442,6 +2453,13 @@ func (x *ReplicaUsage) GetFlattenedBytes() uint64 {
 		return x.FlattenedBytes
 	}
 	return 0
+}
+
+func (x *ReplicaUsage) GetOrphaned() bool {
+	if x != nil {
+		return x.Orphaned
+	}
+	return false
 }
 
 // DamagedRange is a range of bytes that fails its checksums on every in-sync replica. Reading it fails until it is
@@ -2617,11 +2635,12 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"VolumeMove\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x04R\aattempt\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xc6\x01\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xe4\x01\n" +
 	"\aStorage\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\x12H\n" +
 	"\rserver_labels\x18\x02 \x03(\v2#.argon.v1.Storage.ServerLabelsEntryR\fserverLabels\x12\x14\n" +
-	"\x05store\x18\x03 \x01(\tR\x05store\x1a?\n" +
+	"\x05store\x18\x03 \x01(\tR\x05store\x12\x1c\n" +
+	"\tencrypted\x18\x04 \x01(\bR\tencrypted\x1a?\n" +
 	"\x11ServerLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01:\x04\xe8\xb5\x18\x01\"\x8f\x03\n" +
@@ -2717,7 +2736,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x124\n" +
 	"\astarted\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x12\x1a\n" +
-	"\bsnapshot\x18\x05 \x01(\tR\bsnapshot\"\xb9\x01\n" +
+	"\bsnapshot\x18\x05 \x01(\tR\bsnapshot\"\xd5\x01\n" +
 	"\fReplicaUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
 	"\n" +
@@ -2725,7 +2744,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
-	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes\"W\n" +
+	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes\x12\x1a\n" +
+	"\borphaned\x18\x06 \x01(\bR\borphaned\"W\n" +
 	"\fDamagedRange\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\rR\n" +
 	"snapshotId\x12\x14\n" +

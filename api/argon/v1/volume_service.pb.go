@@ -11,6 +11,7 @@ package argonv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -350,6 +351,291 @@ func (x *PromoteReplicaResponse) GetLost() string {
 	return ""
 }
 
+type ListOrphanedVolumesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of items to return. 0 returns all items.
+	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOrphanedVolumesRequest) Reset() {
+	*x = ListOrphanedVolumesRequest{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOrphanedVolumesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOrphanedVolumesRequest) ProtoMessage() {}
+
+func (x *ListOrphanedVolumesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOrphanedVolumesRequest.ProtoReflect.Descriptor instead.
+func (*ListOrphanedVolumesRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ListOrphanedVolumesRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListOrphanedVolumesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListOrphanedVolumesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Oldest first.
+	Volumes []*OrphanedVolume `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// One line for each server that could not list all of its replicas.
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOrphanedVolumesResponse) Reset() {
+	*x = ListOrphanedVolumesResponse{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOrphanedVolumesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOrphanedVolumesResponse) ProtoMessage() {}
+
+func (x *ListOrphanedVolumesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOrphanedVolumesResponse.ProtoReflect.Descriptor instead.
+func (*ListOrphanedVolumesResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListOrphanedVolumesResponse) GetVolumes() []*OrphanedVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ListOrphanedVolumesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ListOrphanedVolumesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// OrphanedVolume is a volume that has replicas but no record. Its name and its project are lost.
+type OrphanedVolume struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	SizeBytes uint64                 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Created   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=created,proto3" json:"created,omitempty"`
+	// The names of the servers that have a replica.
+	Servers       []string `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrphanedVolume) Reset() {
+	*x = OrphanedVolume{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrphanedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrphanedVolume) ProtoMessage() {}
+
+func (x *OrphanedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrphanedVolume.ProtoReflect.Descriptor instead.
+func (*OrphanedVolume) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *OrphanedVolume) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OrphanedVolume) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *OrphanedVolume) GetCreated() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Created
+	}
+	return nil
+}
+
+func (x *OrphanedVolume) GetServers() []string {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+type AdoptVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name to give the volume.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// See OrphanedVolume.
+	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptVolumeRequest) Reset() {
+	*x = AdoptVolumeRequest{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptVolumeRequest) ProtoMessage() {}
+
+func (x *AdoptVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptVolumeRequest.ProtoReflect.Descriptor instead.
+func (*AdoptVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AdoptVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AdoptVolumeRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type AdoptVolumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptVolumeResponse) Reset() {
+	*x = AdoptVolumeResponse{}
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptVolumeResponse) ProtoMessage() {}
+
+func (x *AdoptVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptVolumeResponse.ProtoReflect.Descriptor instead.
+func (*AdoptVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AdoptVolumeResponse) GetVolume() *Volume {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 type TrustVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -362,7 +648,7 @@ type TrustVolumeRequest struct {
 
 func (x *TrustVolumeRequest) Reset() {
 	*x = TrustVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +660,7 @@ func (x *TrustVolumeRequest) String() string {
 func (*TrustVolumeRequest) ProtoMessage() {}
 
 func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[6]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +673,7 @@ func (x *TrustVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeRequest.ProtoReflect.Descriptor instead.
 func (*TrustVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TrustVolumeRequest) GetName() string {
@@ -413,7 +699,7 @@ type TrustVolumeResponse struct {
 
 func (x *TrustVolumeResponse) Reset() {
 	*x = TrustVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +711,7 @@ func (x *TrustVolumeResponse) String() string {
 func (*TrustVolumeResponse) ProtoMessage() {}
 
 func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[7]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +724,7 @@ func (x *TrustVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrustVolumeResponse.ProtoReflect.Descriptor instead.
 func (*TrustVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TrustVolumeResponse) GetVolume() *Volume {
@@ -460,7 +746,7 @@ type ScrubVolumeRequest struct {
 
 func (x *ScrubVolumeRequest) Reset() {
 	*x = ScrubVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +758,7 @@ func (x *ScrubVolumeRequest) String() string {
 func (*ScrubVolumeRequest) ProtoMessage() {}
 
 func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[8]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +771,7 @@ func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ScrubVolumeRequest) GetName() string {
@@ -513,7 +799,7 @@ type ScrubVolumeResponse struct {
 
 func (x *ScrubVolumeResponse) Reset() {
 	*x = ScrubVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -525,7 +811,7 @@ func (x *ScrubVolumeResponse) String() string {
 func (*ScrubVolumeResponse) ProtoMessage() {}
 
 func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[9]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -538,7 +824,7 @@ func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ScrubVolumeResponse) GetVolume() *Volume {
@@ -570,7 +856,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +868,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[10]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +881,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -641,7 +927,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +939,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[11]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +952,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExportVolumeResponse) GetPart() isExportVolumeResponse_Part {
@@ -755,7 +1041,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +1053,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[12]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +1066,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ImportVolumeRequest) GetPart() isImportVolumeRequest_Part {
@@ -836,7 +1122,7 @@ type ImportVolumeResponse struct {
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +1134,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[13]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +1147,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ImportVolumeResponse) GetProgress() *Progress {
@@ -897,7 +1183,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1195,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[14]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1208,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -948,7 +1234,7 @@ type FlattenVolumeResponse struct {
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1246,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[15]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1259,7 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FlattenVolumeResponse) GetVolume() *Volume {
@@ -996,7 +1282,7 @@ type ExportVolumeResponse_Header struct {
 
 func (x *ExportVolumeResponse_Header) Reset() {
 	*x = ExportVolumeResponse_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1294,7 @@ func (x *ExportVolumeResponse_Header) String() string {
 func (*ExportVolumeResponse_Header) ProtoMessage() {}
 
 func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[16]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1307,7 @@ func (x *ExportVolumeResponse_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse_Header.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{11, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{16, 0}
 }
 
 func (x *ExportVolumeResponse_Header) GetVolume() string {
@@ -1069,7 +1355,7 @@ type ImportVolumeRequest_Header struct {
 
 func (x *ImportVolumeRequest_Header) Reset() {
 	*x = ImportVolumeRequest_Header{}
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1367,7 @@ func (x *ImportVolumeRequest_Header) String() string {
 func (*ImportVolumeRequest_Header) ProtoMessage() {}
 
 func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_volume_service_proto_msgTypes[17]
+	mi := &file_argon_v1_volume_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1380,7 @@ func (x *ImportVolumeRequest_Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest_Header.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest_Header) Descriptor() ([]byte, []int) {
-	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{12, 0}
+	return file_argon_v1_volume_service_proto_rawDescGZIP(), []int{17, 0}
 }
 
 func (x *ImportVolumeRequest_Header) GetName() string {
@@ -1136,7 +1422,7 @@ var File_argon_v1_volume_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\"r\n" +
+	"\x1dargon/v1/volume_service.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"r\n" +
 	"\x12CloneVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05clone\x18\x02 \x01(\tR\x05clone\x12\x1a\n" +
@@ -1156,7 +1442,26 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"acceptLoss\"V\n" +
 	"\x16PromoteReplicaResponse\x12(\n" +
 	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\x12\x12\n" +
-	"\x04lost\x18\x02 \x01(\tR\x04lost\"D\n" +
+	"\x04lost\x18\x02 \x01(\tR\x04lost\"X\n" +
+	"\x1aListOrphanedVolumesRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\x95\x01\n" +
+	"\x1bListOrphanedVolumesResponse\x122\n" +
+	"\avolumes\x18\x01 \x03(\v2\x18.argon.v1.OrphanedVolumeR\avolumes\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\x8f\x01\n" +
+	"\x0eOrphanedVolume\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x124\n" +
+	"\acreated\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x18\n" +
+	"\aservers\x18\x04 \x03(\tR\aservers\"8\n" +
+	"\x12AdoptVolumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\"?\n" +
+	"\x13AdoptVolumeResponse\x12(\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume\"D\n" +
 	"\x12TrustVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"?\n" +
@@ -1205,14 +1510,18 @@ const file_argon_v1_volume_service_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"A\n" +
 	"\x15FlattenVolumeResponse\x12(\n" +
-	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume2\xc2\x06\n" +
+	"\x06volume\x18\x01 \x01(\v2\x10.argon.v1.VolumeR\x06volume2\x9e\b\n" +
 	"\rVolumeService\x12`\n" +
 	"\vCloneVolume\x12\x1c.argon.v1.CloneVolumeRequest\x1a\x1d.argon.v1.CloneVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\x06\x18\x018\x01@\x03\x12h\n" +
 	"\rConnectVolume\x12\x1e.argon.v1.ConnectVolumeRequest\x1a\x1f.argon.v1.ConnectVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\x04\x18\x018\x03@\x040\x01\x12i\n" +
 	"\x0ePromoteReplica\x12\x1f.argon.v1.PromoteReplicaRequest\x1a .argon.v1.PromoteReplicaResponse\"\x14\x8a\xb5\x18\x10\n" +
-	"\x06volume\x10\a\x18\x018\x03@\x04\x12f\n" +
+	"\x06volume\x10\a\x18\x018\x03@\x04\x12x\n" +
+	"\x13ListOrphanedVolumes\x12$.argon.v1.ListOrphanedVolumesRequest\x1a%.argon.v1.ListOrphanedVolumesResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06server\x10\x01\x18\x018\x02@\x04\x12`\n" +
+	"\vAdoptVolume\x12\x1c.argon.v1.AdoptVolumeRequest\x1a\x1d.argon.v1.AdoptVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
+	"\x06volume\x10\x06\x18\x018\x03@\x04\x12f\n" +
 	"\rFlattenVolume\x12\x1e.argon.v1.FlattenVolumeRequest\x1a\x1f.argon.v1.FlattenVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
 	"\x06volume\x10\a\x18\x018\x01@\x03\x12`\n" +
 	"\vTrustVolume\x12\x1c.argon.v1.TrustVolumeRequest\x1a\x1d.argon.v1.TrustVolumeResponse\"\x14\x8a\xb5\x18\x10\n" +
@@ -1236,7 +1545,7 @@ func file_argon_v1_volume_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_volume_service_proto_rawDescData
 }
 
-var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_argon_v1_volume_service_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*CloneVolumeRequest)(nil),          // 0: argon.v1.CloneVolumeRequest
 	(*CloneVolumeResponse)(nil),         // 1: argon.v1.CloneVolumeResponse
@@ -1244,55 +1553,68 @@ var file_argon_v1_volume_service_proto_goTypes = []any{
 	(*ConnectVolumeResponse)(nil),       // 3: argon.v1.ConnectVolumeResponse
 	(*PromoteReplicaRequest)(nil),       // 4: argon.v1.PromoteReplicaRequest
 	(*PromoteReplicaResponse)(nil),      // 5: argon.v1.PromoteReplicaResponse
-	(*TrustVolumeRequest)(nil),          // 6: argon.v1.TrustVolumeRequest
-	(*TrustVolumeResponse)(nil),         // 7: argon.v1.TrustVolumeResponse
-	(*ScrubVolumeRequest)(nil),          // 8: argon.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),         // 9: argon.v1.ScrubVolumeResponse
-	(*ExportVolumeRequest)(nil),         // 10: argon.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),        // 11: argon.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),         // 12: argon.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),        // 13: argon.v1.ImportVolumeResponse
-	(*FlattenVolumeRequest)(nil),        // 14: argon.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),       // 15: argon.v1.FlattenVolumeResponse
-	(*ExportVolumeResponse_Header)(nil), // 16: argon.v1.ExportVolumeResponse.Header
-	(*ImportVolumeRequest_Header)(nil),  // 17: argon.v1.ImportVolumeRequest.Header
-	(*Volume)(nil),                      // 18: argon.v1.Volume
-	(*Progress)(nil),                    // 19: argon.v1.Progress
-	(*Storage)(nil),                     // 20: argon.v1.Storage
+	(*ListOrphanedVolumesRequest)(nil),  // 6: argon.v1.ListOrphanedVolumesRequest
+	(*ListOrphanedVolumesResponse)(nil), // 7: argon.v1.ListOrphanedVolumesResponse
+	(*OrphanedVolume)(nil),              // 8: argon.v1.OrphanedVolume
+	(*AdoptVolumeRequest)(nil),          // 9: argon.v1.AdoptVolumeRequest
+	(*AdoptVolumeResponse)(nil),         // 10: argon.v1.AdoptVolumeResponse
+	(*TrustVolumeRequest)(nil),          // 11: argon.v1.TrustVolumeRequest
+	(*TrustVolumeResponse)(nil),         // 12: argon.v1.TrustVolumeResponse
+	(*ScrubVolumeRequest)(nil),          // 13: argon.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),         // 14: argon.v1.ScrubVolumeResponse
+	(*ExportVolumeRequest)(nil),         // 15: argon.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),        // 16: argon.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),         // 17: argon.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),        // 18: argon.v1.ImportVolumeResponse
+	(*FlattenVolumeRequest)(nil),        // 19: argon.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),       // 20: argon.v1.FlattenVolumeResponse
+	(*ExportVolumeResponse_Header)(nil), // 21: argon.v1.ExportVolumeResponse.Header
+	(*ImportVolumeRequest_Header)(nil),  // 22: argon.v1.ImportVolumeRequest.Header
+	(*Volume)(nil),                      // 23: argon.v1.Volume
+	(*timestamppb.Timestamp)(nil),       // 24: google.protobuf.Timestamp
+	(*Progress)(nil),                    // 25: argon.v1.Progress
+	(*Storage)(nil),                     // 26: argon.v1.Storage
 }
 var file_argon_v1_volume_service_proto_depIdxs = []int32{
-	18, // 0: argon.v1.CloneVolumeResponse.volume:type_name -> argon.v1.Volume
-	18, // 1: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.Volume
-	18, // 2: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.Volume
-	18, // 3: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.Volume
-	16, // 4: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
-	19, // 5: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
-	17, // 6: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
-	19, // 7: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
-	18, // 8: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.Volume
-	18, // 9: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.Volume
-	20, // 10: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
-	0,  // 11: argon.v1.VolumeService.CloneVolume:input_type -> argon.v1.CloneVolumeRequest
-	2,  // 12: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
-	4,  // 13: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
-	14, // 14: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
-	6,  // 15: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
-	8,  // 16: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
-	10, // 17: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
-	12, // 18: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
-	1,  // 19: argon.v1.VolumeService.CloneVolume:output_type -> argon.v1.CloneVolumeResponse
-	3,  // 20: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
-	5,  // 21: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
-	15, // 22: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
-	7,  // 23: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
-	9,  // 24: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
-	11, // 25: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
-	13, // 26: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
-	19, // [19:27] is the sub-list for method output_type
-	11, // [11:19] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	23, // 0: argon.v1.CloneVolumeResponse.volume:type_name -> argon.v1.Volume
+	23, // 1: argon.v1.PromoteReplicaResponse.volume:type_name -> argon.v1.Volume
+	8,  // 2: argon.v1.ListOrphanedVolumesResponse.volumes:type_name -> argon.v1.OrphanedVolume
+	24, // 3: argon.v1.OrphanedVolume.created:type_name -> google.protobuf.Timestamp
+	23, // 4: argon.v1.AdoptVolumeResponse.volume:type_name -> argon.v1.Volume
+	23, // 5: argon.v1.TrustVolumeResponse.volume:type_name -> argon.v1.Volume
+	23, // 6: argon.v1.ScrubVolumeResponse.volume:type_name -> argon.v1.Volume
+	21, // 7: argon.v1.ExportVolumeResponse.header:type_name -> argon.v1.ExportVolumeResponse.Header
+	25, // 8: argon.v1.ExportVolumeResponse.progress:type_name -> argon.v1.Progress
+	22, // 9: argon.v1.ImportVolumeRequest.header:type_name -> argon.v1.ImportVolumeRequest.Header
+	25, // 10: argon.v1.ImportVolumeResponse.progress:type_name -> argon.v1.Progress
+	23, // 11: argon.v1.ImportVolumeResponse.volume:type_name -> argon.v1.Volume
+	23, // 12: argon.v1.FlattenVolumeResponse.volume:type_name -> argon.v1.Volume
+	26, // 13: argon.v1.ImportVolumeRequest.Header.storage:type_name -> argon.v1.Storage
+	0,  // 14: argon.v1.VolumeService.CloneVolume:input_type -> argon.v1.CloneVolumeRequest
+	2,  // 15: argon.v1.VolumeService.ConnectVolume:input_type -> argon.v1.ConnectVolumeRequest
+	4,  // 16: argon.v1.VolumeService.PromoteReplica:input_type -> argon.v1.PromoteReplicaRequest
+	6,  // 17: argon.v1.VolumeService.ListOrphanedVolumes:input_type -> argon.v1.ListOrphanedVolumesRequest
+	9,  // 18: argon.v1.VolumeService.AdoptVolume:input_type -> argon.v1.AdoptVolumeRequest
+	19, // 19: argon.v1.VolumeService.FlattenVolume:input_type -> argon.v1.FlattenVolumeRequest
+	11, // 20: argon.v1.VolumeService.TrustVolume:input_type -> argon.v1.TrustVolumeRequest
+	13, // 21: argon.v1.VolumeService.ScrubVolume:input_type -> argon.v1.ScrubVolumeRequest
+	15, // 22: argon.v1.VolumeService.ExportVolume:input_type -> argon.v1.ExportVolumeRequest
+	17, // 23: argon.v1.VolumeService.ImportVolume:input_type -> argon.v1.ImportVolumeRequest
+	1,  // 24: argon.v1.VolumeService.CloneVolume:output_type -> argon.v1.CloneVolumeResponse
+	3,  // 25: argon.v1.VolumeService.ConnectVolume:output_type -> argon.v1.ConnectVolumeResponse
+	5,  // 26: argon.v1.VolumeService.PromoteReplica:output_type -> argon.v1.PromoteReplicaResponse
+	7,  // 27: argon.v1.VolumeService.ListOrphanedVolumes:output_type -> argon.v1.ListOrphanedVolumesResponse
+	10, // 28: argon.v1.VolumeService.AdoptVolume:output_type -> argon.v1.AdoptVolumeResponse
+	20, // 29: argon.v1.VolumeService.FlattenVolume:output_type -> argon.v1.FlattenVolumeResponse
+	12, // 30: argon.v1.VolumeService.TrustVolume:output_type -> argon.v1.TrustVolumeResponse
+	14, // 31: argon.v1.VolumeService.ScrubVolume:output_type -> argon.v1.ScrubVolumeResponse
+	16, // 32: argon.v1.VolumeService.ExportVolume:output_type -> argon.v1.ExportVolumeResponse
+	18, // 33: argon.v1.VolumeService.ImportVolume:output_type -> argon.v1.ImportVolumeResponse
+	24, // [24:34] is the sub-list for method output_type
+	14, // [14:24] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_volume_service_proto_init() }
@@ -1303,13 +1625,13 @@ func file_argon_v1_volume_service_proto_init() {
 	file_argon_v1_meta_proto_init()
 	file_argon_v1_permission_proto_init()
 	file_argon_v1_volume_proto_init()
-	file_argon_v1_volume_service_proto_msgTypes[11].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[16].OneofWrappers = []any{
 		(*ExportVolumeResponse_Header_)(nil),
 		(*ExportVolumeResponse_Data)(nil),
 		(*ExportVolumeResponse_Zeros)(nil),
 		(*ExportVolumeResponse_Progress)(nil),
 	}
-	file_argon_v1_volume_service_proto_msgTypes[12].OneofWrappers = []any{
+	file_argon_v1_volume_service_proto_msgTypes[17].OneofWrappers = []any{
 		(*ImportVolumeRequest_Header_)(nil),
 		(*ImportVolumeRequest_Data)(nil),
 	}
@@ -1319,7 +1641,7 @@ func file_argon_v1_volume_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_volume_service_proto_rawDesc), len(file_argon_v1_volume_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
@@ -60,6 +61,7 @@ type Reconciler struct {
 	Catalog     *catalog.Store
 	View        *catalog.View
 	Clients     Clients
+	Keys        luks.KeyStore
 	// Supervisor is nil if this server cannot run Ceph's daemons.
 	Supervisor Supervisor
 	// BlockPorts sets whether guests with user-mode networking are kept from Ceph's ports: on the given hosts, or
@@ -126,7 +128,7 @@ func (r *Reconciler) reconcile(ctx context.Context, st *catalog.State) error {
 	for _, d := range cephrecord.OSDsOn(s, r.ServerID) {
 		err = errors.Join(err, p.reconcileDisk(ctx, d))
 	}
-	r.located = true
+	r.located = r.located || err == nil
 	return err
 }
 
@@ -267,10 +269,10 @@ func (p pass) reconcileDisk(ctx context.Context, d *argonv1.CephDisk) (err error
 		err = p.format(ctx, d)
 	case phase == cephrecord.OSDErasing:
 		err = p.erase(ctx, d)
-	case !p.node.Prepared(diskOf(d).Daemon()):
+	case !p.node.Prepared(p.diskOf(d).Daemon()):
 		err = fmt.Errorf("the directory of %s is missing from %s", cephrecord.OSDName(d), p.node.Dir)
 	case !p.located || !d.GetUp() || d.GetProblem() != "":
-		err = p.node.Locate(diskOf(d))
+		err = p.node.Locate(ctx, p.diskOf(d))
 	}
 	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Problem = problem(err) })
 }
@@ -291,7 +293,7 @@ func (p pass) format(ctx context.Context, d *argonv1.CephDisk) error {
 	if err != nil {
 		return err
 	}
-	if err := p.node.PrepareOSD(ctx, c, diskOf(d)); err != nil {
+	if err := p.node.PrepareOSD(ctx, c, p.diskOf(d)); err != nil {
 		return err
 	}
 	return p.updateDisk(ctx, d, func(current *argonv1.CephDisk) { current.Phase, current.Problem = cephrecord.OSDActive, "" })
@@ -299,7 +301,7 @@ func (p pass) format(ctx context.Context, d *argonv1.CephDisk) error {
 
 // erase releases the device of a stopped OSD, and deletes the disk's entry.
 func (p pass) erase(ctx context.Context, d *argonv1.CephDisk) error {
-	if err := errors.Join(diskOf(d).Erase(), p.node.Remove(diskOf(d).Daemon())); err != nil {
+	if err := errors.Join(p.diskOf(d).Erase(ctx), p.node.Remove(p.diskOf(d).Daemon())); err != nil {
 		return err
 	}
 	return p.update(ctx, func(s *catalogv1.Store) {
@@ -327,8 +329,8 @@ func (p pass) destroy(ctx context.Context) error {
 	})
 }
 
-func diskOf(d *argonv1.CephDisk) deploy.Disk {
-	return deploy.Disk{Number: d.GetOsd(), UUID: d.GetUuid(), Path: d.GetPath()}
+func (p pass) diskOf(d *argonv1.CephDisk) deploy.Disk {
+	return deploy.Disk{Number: d.GetOsd(), UUID: d.GetUuid(), Path: d.GetPath(), Volume: luks.Volume(d.GetKeyId()), Keys: p.Keys}
 }
 
 func problem(err error) string {

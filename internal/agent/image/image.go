@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -139,7 +140,7 @@ func (p *Pass) planImage(id string, toRun bool) {
 	if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
 		step = removeTree
 	}
-	if step == noImageStep && image != nil && rc.images[id] && rc.storage.Suspect(id) {
+	if step == noImageStep && image != nil && rc.images[id] && rc.storage.Suspect(id) && !p.plan.Now.Before(rc.nextRepair[id]) {
 		step = repair
 	}
 	j := reconcile.Job{Step: step.String()}
@@ -159,11 +160,31 @@ func (p *Pass) planImage(id string, toRun bool) {
 	case removeTree:
 		j.Run = func(ctx context.Context) error { return rc.removeTree(ctx, id) }
 	case repair:
-		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.storage.Repair(ctx, image, from) }
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.repair(ctx, image, from) }
 	case deleteImage:
 		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 	}
 	p.plan.Add("image/"+id, j)
+}
+
+// repair verifies and repairs the local copy of an image, and reports the first of consecutive failures.
+func (rc *Reconciler) repair(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error {
+	id, started := image.GetMeta().GetId(), rc.Now()
+	err := rc.storage.Repair(ctx, image, from)
+	if ctx.Err() != nil {
+		return err
+	}
+	rc.mu.Lock()
+	_, reported := rc.nextRepair[id]
+	if delete(rc.nextRepair, id); err != nil { // Each attempt reads the whole image, so it gets a tenth of the disk's time.
+		rc.nextRepair[id] = started.Add(10 * rc.Now().Sub(started))
+	}
+	rc.mu.Unlock()
+	if err != nil && !reported {
+		rc.Emit(ctx, record.ImageEvent(image, argonv1.Severity_SEVERITY_ERROR, "image-damaged",
+			"a copy is damaged, and cannot be replaced yet: "+strings.ReplaceAll(err.Error(), "\n", "; ")))
+	}
+	return err
 }
 
 // observeRecord notes whether a local image has a record. It reports whether the record may have been lost

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -43,12 +44,15 @@ type Reconciler struct {
 	idle   idleTrees
 	// recorded holds the IDs of the local images whose records this Reconciler has seen.
 	recorded map[string]bool
+	// nextRepair holds the time of the next attempt for each image whose last repair has failed.
+	nextRepair map[string]time.Time
 }
 
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, storage Storage) *Reconciler {
 	return &Reconciler{
 		Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}, recorded: map[string]bool{},
+		nextRepair: map[string]time.Time{},
 	}
 }
 

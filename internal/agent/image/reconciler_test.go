@@ -7,11 +7,14 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// slowStorage blocks a deletion until the test sends its result.
+// slowStorage blocks a deletion or a repair until the test sends its result.
 type slowStorage struct {
 	Storage
 	result chan error
@@ -19,6 +22,25 @@ type slowStorage struct {
 
 func (s slowStorage) Remove(context.Context, string) error    { return <-s.result }
 func (slowStorage) Has(context.Context, string) (bool, error) { return false, nil }
+
+func (s slowStorage) Repair(context.Context, *catalogv1.Image, []*argonv1.Server) error {
+	return <-s.result
+}
+
+func TestFirstOfConsecutiveFailedRepairsIsReported(t *testing.T) {
+	storage, failure := slowStorage{result: make(chan error, 1)}, errors.New("no intact copy")
+	rc := New(agenttest.NewCatalog(t).Env("a"), storage)
+	image := &catalogv1.Image{Meta: &argonv1.Meta{Id: catalog.NewID(), Name: "debian"}}
+	for _, result := range []error{failure, failure, nil, failure} {
+		storage.result <- result
+		if err := rc.repair(t.Context(), image, nil); !errors.Is(err, result) {
+			t.Fatalf("got %v, want %v", err, result)
+		}
+	}
+	if events, err := rc.Store.Events.List(t.Context(), 0, catalog.EventFilter{}); len(events) != 2 {
+		t.Errorf("got the events %v (%v), want two", events, err)
+	}
+}
 
 func TestImageIsUnusableOnceDeletionStarts(t *testing.T) {
 	for _, result := range []error{nil, errors.New("unpacked files remain")} {

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 // containerOf returns the container spec of an app instance, or nil for a virtual machine.
@@ -33,7 +34,7 @@ func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container 
 		}
 		is.Mounts = append(is.Mounts, hypervisor.Mount{
 			Disk: disk, Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem(),
-			NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath(),
+			NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath(), Optional: appplan.MountsImageVolume(st, m, disk, at.GetPath()),
 		})
 	}
 	return is

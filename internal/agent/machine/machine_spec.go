@@ -27,7 +27,7 @@ type launcher struct {
 	dirs      Dirs
 	seeds     Seeds
 	devices   Devices
-	imagePath func(id string) string
+	imagePath func(ctx context.Context, id string) (string, error)
 }
 
 // hardwareOn returns a function that computes the hardware of a guest that boots now with the given
@@ -105,7 +105,7 @@ func (l *launcher) spec(ctx context.Context, m *catalogv1.Machine, g *guest) (hy
 	if spec.Disks, err = l.disksOf(m, h); err != nil {
 		return hypervisor.Spec{}, err
 	}
-	if spec.Kernel, err = l.kernelOf(m); err != nil {
+	if spec.Kernel, err = l.kernelOf(ctx, m); err != nil {
 		return hypervisor.Spec{}, err
 	}
 	if err := l.dedicate(ctx, &spec, m); err != nil {
@@ -117,14 +117,16 @@ func (l *launcher) spec(ctx context.Context, m *catalogv1.Machine, g *guest) (hy
 }
 
 // kernelOf returns the local files for a machine's direct kernel boot, if it has one.
-func (l *launcher) kernelOf(m *catalogv1.Machine) (hypervisor.Kernel, error) {
+func (l *launcher) kernelOf(ctx context.Context, m *catalogv1.Machine) (_ hypervisor.Kernel, err error) {
 	var paths [2]string
 	for n, name := range record.BootImages(m) {
 		i := catalog.NamedIn(&l.View.State().Images, m.GetMeta().GetProject(), name)
 		if i == nil {
 			return hypervisor.Kernel{}, fmt.Errorf("image %s for direct kernel boot no longer exists", name)
 		}
-		paths[n] = l.imagePath(i.GetMeta().GetId())
+		if paths[n], err = l.imagePath(ctx, i.GetMeta().GetId()); err != nil {
+			return hypervisor.Kernel{}, err
+		}
 	}
 	return hypervisor.Kernel{Path: paths[0], Initrd: paths[1], CommandLine: m.GetSpec().GetDirectBoot().GetCommandLine()}, nil
 }

@@ -42,8 +42,8 @@ type Options struct {
 	Seeds    Seeds
 	// Devices is nil if the server passes no devices through.
 	Devices Devices
-	// ImagePath returns the path of this server's copy of an image.
-	ImagePath func(id string) string
+	// ImagePath returns the path of this server's copy of an image, or an error if it is damaged.
+	ImagePath func(ctx context.Context, id string) (string, error)
 	// Hypervisors holds the drivers that run this server's workloads.
 	Hypervisors hypervisor.Registry
 	Transport   Transport

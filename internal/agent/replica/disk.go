@@ -83,7 +83,7 @@ func (rc *Reconciler) retireDisk(name string) error {
 	}
 	rc.disk.unrecorded[name] = max(rc.disk.unrecorded[name], count)
 	rc.mu.Unlock()
-	return rc.space.Retire(name)
+	return rc.space.Retire(name, count > 0)
 }
 
 func anyReplicaOn(st *catalog.State, serverID, disk string) bool {

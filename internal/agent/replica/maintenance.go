@@ -57,6 +57,8 @@ func nextMaintenance(v *catalogv1.Volume, r *argonv1.Replica, seen device.Replic
 		}
 	}
 	switch {
+	case v.GetRecovery() != nil:
+		return settled, nil
 	case v.GetRemoving() || record.BeingRemoved(r) || r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING:
 		return settled, nil
 	case seen.NeedsScrub && record.InSync(r) && !record.ScrubPending(v):
@@ -69,7 +71,7 @@ func nextMaintenance(v *catalogv1.Volume, r *argonv1.Replica, seen device.Replic
 		return compact, nil
 	case seen.Unverified:
 		return recompute, nil
-	case v.GetBase().GetFlattening() && seen.Based:
+	case seen.Based && (v.GetBase().GetFlattening() || v.GetBase() == nil): // An adopted volume has no recorded base.
 		return copyBase, nil
 	case seen.Compactable:
 		return compact, nil

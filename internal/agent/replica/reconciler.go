@@ -42,8 +42,9 @@ type Space interface {
 	// Disks returns the replica disks and their health. It does not block, and the caller owns the
 	// result.
 	Disks() []*argonv1.Disk
-	// Retire stops using a disk that was added to the server. An unknown disk is not an error.
-	Retire(name string) error
+	// Retire stops using a disk that was added to the server. An unknown disk is not an error. The key
+	// of an encrypted disk is destroyed unless the disk holds replicas.
+	Retire(name string, holdsReplicas bool) error
 }
 
 const (

@@ -33,20 +33,22 @@ const (
 	createReplica
 	// markReplicaMissing takes a replica out of the in-sync set because its data is missing.
 	markReplicaMissing
+	// updateReplicaReason sets or clears record.ReasonMissing.
+	updateReplicaReason
 	removeReplica
 	// deferReplicaRemoval postpones the deletion of a replica whose disk is unusable.
 	deferReplicaRemoval
 )
 
 func (s replicaStep) String() string {
-	return [...]string{"keep", "fetch image", "create", "mark missing", "remove", "leave"}[s]
+	return [...]string{"keep", "fetch image", "create", "mark missing", "update reason", "remove", "leave"}[s]
 }
 
 // observedReplica is the local state of a replica and of its base.
 type observedReplica struct {
 	// exists is set if the replica is stored on this server.
 	exists bool
-	// spare is set if the volume is detached and another replica is in sync on a live server.
+	// spare is set if the volume is detached and another in-sync replica can be read.
 	spare bool
 	// bad is set if the replica's disk is unusable.
 	bad bool
@@ -108,6 +110,9 @@ func nextForReplica(v *catalogv1.Volume, r *argonv1.Replica, seen observedReplic
 		if !seen.exists && seen.spare {
 			return markReplicaMissing, false
 		}
+		if record.Missing(r) == seen.exists {
+			return updateReplicaReason, false
+		}
 	}
 	return keep, false
 }
@@ -121,6 +126,9 @@ func (p *Pass) planReplicas() {
 }
 
 func (p *Pass) planReplica(v *catalogv1.Volume, r *argonv1.Replica, disks func() *placement.Disks) {
+	if v.GetRecovery() != nil && !v.GetRemoving() {
+		return
+	}
 	rc := p.rc
 	seen := p.observeBase(v, r)
 	seen.bad = record.OnBadDisk(p.own, r)
@@ -129,9 +137,7 @@ func (p *Pass) planReplica(v *catalogv1.Volume, r *argonv1.Replica, disks func()
 		p.planDiskChoice(disks(), v, r, seen.exists)
 		return
 	}
-	seen.spare = v.GetAttachment() == nil && slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-		return o.GetId() != r.GetId() && record.InSync(o) && placement.Alive(p.plan.State, o.GetServerId())
-	})
+	seen.spare = v.GetAttachment() == nil && driver.HasSpare(p.plan.State, v, r)
 	seen.pinned = record.BeingRemoved(r) && !seen.bad && p.pinned(v, r)
 	step, behind := nextForReplica(v, r, seen)
 	p.addReplica(step, v, r, behind)
@@ -177,6 +183,8 @@ func (p *Pass) addReplica(step replicaStep, v *catalogv1.Volume, r *argonv1.Repl
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.createReplica(ctx, v, r, behind) }
 	case markReplicaMissing:
 		j.Run = func(ctx context.Context) error { return rc.markMissing(ctx, v, r) }
+	case updateReplicaReason:
+		j.Run = func(ctx context.Context) error { return rc.toggleMissing(ctx, v, r) }
 	case removeReplica:
 		j.Run = func(ctx context.Context) error { return rc.removeReplica(ctx, v, r.GetId()) }
 	case deferReplicaRemoval:
@@ -273,7 +281,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *catalogv1.Volume, miss
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
 	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *catalogv1.Volume, r *argonv1.Replica) error {
-		other := slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool { return o != r && record.InSync(o) })
+		other := slices.ContainsFunc(record.InSyncSet(v), func(o *argonv1.Replica) bool { return o != r && !record.Missing(o) })
 		if !record.InSync(r) || r.GetIncarnation() != missing.GetIncarnation() || v.GetAttachment() != nil || !other {
 			return reconcile.ErrStale
 		}
@@ -285,6 +293,25 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *catalogv1.Volume, miss
 	}
 	rc.Emit(ctx, record.VolumeEvent(v, argonv1.Severity_SEVERITY_WARNING, "replica-missing",
 		fmt.Sprintf("replica %d: %s", missing.GetId(), why)))
+	return nil
+}
+
+// toggleMissing records that a replica that must stay in the in-sync set has gone missing, or has returned.
+func (rc *Reconciler) toggleMissing(ctx context.Context, v *catalogv1.Volume, was *argonv1.Replica) error {
+	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
+	defer cancel()
+	_, err := rc.updateReplica(bounded, v, was.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
+		if !proto.Equal(r, was) {
+			return reconcile.ErrStale
+		}
+		if r.Reason = ""; !record.Missing(was) {
+			r.Reason = record.ReasonMissing
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("record whether replica %d is missing: %w", was.GetId(), err)
+	}
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestNextForReplica(t *testing.T) {
@@ -38,7 +39,7 @@ func TestNextForReplica(t *testing.T) {
 		{name: "already written, no base", state: creating, epoch: 1, want: createReplica, behind: true},
 		{name: "already written, from a snapshot", state: creating, base: parent, epoch: 1, seen: observedReplica{baseRecorded: true, hasBase: true}, want: createReplica},
 		{name: "in sync", state: inSync, seen: observedReplica{exists: true}, want: keep},
-		{name: "only in-sync replica is missing: not replaced by an empty one", state: inSync, want: keep},
+		{name: "only in-sync replica is missing: not replaced by an empty one", state: inSync, want: updateReplicaReason},
 		{name: "in sync and missing, with a spare", state: inSync, seen: observedReplica{spare: true}, want: markReplicaMissing},
 		{name: "in sync, with a spare", state: inSync, seen: observedReplica{exists: true, spare: true}, want: keep},
 		{name: "behind", state: outOfSync, seen: observedReplica{exists: true}, epoch: 1, want: keep},
@@ -59,5 +60,14 @@ func TestNextForReplica(t *testing.T) {
 				t.Errorf("got %v, behind %v; want %v, %v", step, behind, tt.want, tt.behind)
 			}
 		})
+	}
+}
+
+func TestMissingReplicaReturns(t *testing.T) {
+	r := &argonv1.Replica{State: argonv1.ReplicaState_REPLICA_STATE_IN_SYNC, Reason: record.ReasonMissing}
+	for exists, want := range map[bool]replicaStep{false: keep, true: updateReplicaReason} {
+		if got, _ := nextForReplica(&catalogv1.Volume{}, r, observedReplica{exists: exists}); got != want {
+			t.Errorf("exists = %v: got the step %v, want %v", exists, got, want)
+		}
 	}
 }

@@ -43,9 +43,13 @@ func (p *Pass) planUsage() {
 }
 
 func (rc *Reconciler) measure(ctx context.Context, known *argonv1.Usage, server *argonv1.Server) error {
+	before := rc.View.State()
 	u, err := rc.space.Measure()
 	if err != nil {
 		return fmt.Errorf("measure disk usage: %w", err)
+	}
+	for _, r := range u.GetReplicas() {
+		r.Orphaned = !before.Volumes.Has(r.GetVolumeId())
 	}
 	now := rc.Now()
 	u.ServerId, u.Measured = rc.ServerID, timestamppb.New(now)
@@ -100,7 +104,7 @@ func shouldReport(known, now *argonv1.Usage) bool {
 	}
 	for i, r := range now.GetReplicas() {
 		k := known.GetReplicas()[i]
-		if k.GetVolumeId() != r.GetVolumeId() || k.GetReplicaId() != r.GetReplicaId() ||
+		if k.GetVolumeId() != r.GetVolumeId() || k.GetReplicaId() != r.GetReplicaId() || k.GetOrphaned() != r.GetOrphaned() ||
 			differsNotably(k.GetUsedBytes(), r.GetUsedBytes()) || differsNotably(k.GetSnapshotBytes(), r.GetSnapshotBytes()) ||
 			differsNotably(k.GetFlattenedBytes(), r.GetFlattenedBytes()) {
 			return true

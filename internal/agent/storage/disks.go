@@ -2,13 +2,16 @@ package storage
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -20,6 +23,8 @@ type Disks struct {
 	host     *disks.Disks
 	replicas replica.Disks
 	options  replica.Options
+	// adding serializes Add and the unlocking of disks, both of which open LUKS volumes.
+	adding sync.Mutex
 	// found is called for each replica on a newly added disk, before the disk becomes visible.
 	found func(volumeID string, replicaID uint32)
 }
@@ -112,9 +117,9 @@ func (d *Disks) openOrLose(disk *disks.Disk) {
 	}
 }
 
-// Inspect implements resource.Disks. It refuses a disk if any replica on it also exists on another disk
+// inspect refuses a disk if any replica on it also exists on another disk
 // of this server.
-func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
+func (d *Disks) inspect(ctx context.Context, path string) (*argonv1.AddDiskResponse, error) {
 	found, err := d.host.Inspect(ctx, path)
 	for _, r := range found.GetReplicas() {
 		if other := d.replicas.Of(r.GetVolumeId(), r.GetReplicaId()); other != "" && other != found.GetDisk() {
@@ -127,8 +132,27 @@ func (d *Disks) Inspect(ctx context.Context, path string) (*argonv1.AddDiskRespo
 }
 
 // Add implements resource.Disks.
-func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
-	return d.host.Add(ctx, path, class, recorded, d.openOrLose)
+func (d *Disks) Add(ctx context.Context, req *argonv1.AddDiskRequest, recorded []*argonv1.Disk) (*argonv1.AddDiskResponse, error) {
+	d.adding.Lock()
+	defer d.adding.Unlock()
+	attach := func(path string) (*argonv1.AddDiskResponse, error) {
+		return d.host.Add(ctx, path, req.GetClass(), recorded, d.openOrLose)
+	}
+	if v := luks.Probe(ctx, req.GetPath(), luks.DiskLabel); v != "" {
+		return d.addEncrypted(ctx, req, v, attach)
+	}
+	found, err := d.inspect(ctx, req.GetPath())
+	switch {
+	case err != nil:
+		return nil, err
+	case luks.OpenedAt(req.GetPath()) != "":
+		return nil, errors.New("specify the encrypted device, and not its mapping")
+	case req.GetEncrypt():
+		return encryptAndAdd(ctx, req, found, attach)
+	case req.GetDryRun() || found.GetAttached():
+		return found, nil
+	}
+	return attach(req.GetPath())
 }
 
 // Disks implements agent/replica.Space.
@@ -140,8 +164,8 @@ func (d *Disks) Disks() (list []*argonv1.Disk) {
 }
 
 // GiveUp removes a disk from this server and closes the disk's replica store.
-func (d *Disks) GiveUp(name string) error {
-	return d.host.Remove(name, func() {
+func (d *Disks) GiveUp(name string, holdsReplicas bool) error {
+	return d.host.Remove(name, holdsReplicas, func() {
 		if store := d.replicas.Drop(name); store != nil {
 			_ = store.Close() // the disk's data is no longer needed
 		}

@@ -106,7 +106,9 @@ func NewSpace(disks *Disks, store volume.Store, images string, work *meter.Meter
 func (s Space) Disks() []*argonv1.Disk { return s.disks.Disks() }
 
 // Retire implements agentreplica.Space.
-func (s Space) Retire(name string) error { return s.disks.GiveUp(name) }
+func (s Space) Retire(name string, holdsReplicas bool) error {
+	return s.disks.GiveUp(name, holdsReplicas)
+}
 
 // Measure implements agentreplica.Space.
 func (s Space) Measure() (*argonv1.Usage, error) {

@@ -220,7 +220,7 @@ func isPreemptible(st *catalog.State, v *catalogv1.Volume) bool {
 // Otherwise the volume's store chooses the server. The attachment is kept at least until it is
 // ready, because detaching earlier would discard its progress.
 func shouldMaintain(st *catalog.State, v *catalogv1.Volume, serverID string, seen volumeSeen) bool {
-	if v.GetRemoving() || inUse(st, v) || seen.yielded {
+	if v.GetRemoving() || v.GetRecovery() != nil || inUse(st, v) || seen.yielded {
 		return false
 	}
 	a := v.GetAttachment()
@@ -240,19 +240,7 @@ func shouldMaintain(st *catalog.State, v *catalogv1.Volume, serverID string, see
 	if a != nil && placement.Alive(st, a.GetServerId()) {
 		return false
 	}
-	return (work || a != nil || !record.Clean(v) && !waitsAfterRestore(st, v)) && driver.For(v).MaintenanceServer(st, v) == serverID
-}
-
-// waitsAfterRestore reports whether an idle volume must stay detached after a catalog restore,
-// although it was not detached cleanly. The first replica to become reachable may be stale.
-// Attaching the volume would make that replica the resync source before the operator can promote
-// another replica.
-//
-// A volume does not wait if it has a surplus replica or a replica on a removed server. Such a
-// replica can leave the in-sync set only while the volume is attached.
-func waitsAfterRestore(st *catalog.State, v *catalogv1.Volume) bool {
-	removed := func(r *argonv1.Replica) bool { return !st.Servers.Has(r.GetServerId()) }
-	return record.JustRestored(v) && len(v.GetReplicas()) <= int(v.GetDesiredReplicas()) && !slices.ContainsFunc(v.GetReplicas(), removed)
+	return (work || a != nil || !record.Clean(v)) && driver.For(v).MaintenanceServer(st, v) == serverID
 }
 
 // hasWork reports whether a volume's record shows work that only a primary can do. For a volume

@@ -227,7 +227,7 @@ func withVolumeChange(change func(*catalogv1.Volume)) func(*catalog.State, *cata
 
 func TestShouldMaintain(t *testing.T) {
 	restored := func(_ *catalog.State, v *catalogv1.Volume) {
-		v.Clean, v.DesiredReplicas, v.EqualBefore, v.Generation = false, 2, 7, 7+record.RestoreGap
+		v.Clean, v.Recovery = false, &catalogv1.VolumeRecovery{}
 	}
 	behind := func(st *catalog.State, v *catalogv1.Volume) {
 		st.Leases.Put("c", &argonv1.Lease{})
@@ -254,14 +254,14 @@ func TestShouldMaintain(t *testing.T) {
 		{"restored, with a surplus replica", func(st *catalog.State, v *catalogv1.Volume) {
 			restored(st, v)
 			v.DesiredReplicas = 1
-		}, "b"},
+		}, ""},
 		{"restored, and a server was removed", func(st *catalog.State, v *catalogv1.Volume) {
 			restored(st, v)
 			st.Servers.Delete("a")
-		}, "b"},
+		}, ""},
 		{"restored long ago, left unclean", func(st *catalog.State, v *catalogv1.Volume) {
 			restored(st, v)
-			v.EqualBefore = v.GetGeneration()
+			v.Recovery = nil
 		}, "b"},
 		{"primary lost", func(_ *catalog.State, v *catalogv1.Volume) {
 			v.Clean, v.Attachment = false, &argonv1.Attachment{ServerId: "c"}

@@ -228,7 +228,7 @@ func TestCannotRun(t *testing.T) {
 		`"nothing": executable file not found`: {Args: []string{"nothing"}},
 		"permission denied":                    {Args: []string{"/etc/hosts"}},
 		`the image has no user "web"`:          {Args: []string{"true"}, User: "web"},
-		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/nowhere", Target: "/x"}}},
+		"no such file or directory":            {Args: []string{"true"}, Mounts: []container.Mount{{Source: t.TempDir() + "/missing", Target: "/x"}}},
 		"no command specified":                 {},
 		"two mounts at /x":                     {Args: []string{"true"}, Mounts: []container.Mount{{Source: "/tmp", Target: "/x"}, {Source: "/tmp", Target: "/x/"}}},
 		`unknown signal "SIGSPARKLE"`:          {Args: []string{"true"}, StopSignal: "SIGSPARKLE"},

@@ -113,6 +113,8 @@ type Mount struct {
 	NoCopy bool `json:"no_copy,omitempty"`
 	// SubPath is the directory of the volume to mount. Empty means its root.
 	SubPath string `json:"sub_path,omitempty"`
+	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or lies in another mount.
+	Optional bool `json:"optional,omitempty"`
 }
 
 // File is a file injected into a container.

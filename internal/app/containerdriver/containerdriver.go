@@ -200,7 +200,7 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 			d := s.Disks[m.Disk]
 			is.Mounts = append(is.Mounts, container.Mount{
 				Source: d.Socket, Target: m.Path, ReadOnly: m.ReadOnly, FileSystem: m.FileSystem, NoCopy: m.NoCopy,
-				SubPath: m.SubPath,
+				SubPath: m.SubPath, Optional: m.Optional,
 			})
 		}
 	}

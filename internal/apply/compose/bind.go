@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,6 +20,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/host/filetree"
+	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 )
 
@@ -32,6 +34,12 @@ const maxBindFiles = 64
 var hostPaths = []string{"/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys", "/usr/lib/modules", "/var/lib/docker", "/var/run"}
 
 var errTooLarge = fmt.Errorf("exceeds the limits for configs (%d files of %s each)", maxBindFiles, humanize.IBytes(secrets.MaxSecret))
+
+// Seed is a local directory whose files belong in a new volume or share.
+type Seed struct {
+	Dir string
+	To  resource.Object
+}
 
 // localFile is a file at or below the source of a bind mount.
 type localFile struct {
@@ -55,6 +63,8 @@ func (c *converter) mountLocalPath(mounts []mount) {
 	}
 	writable := slices.ContainsFunc(mounts, func(m mount) bool { return !m.ReadOnly })
 	files, err := readLocalFiles(m.Source)
+	binary := !strings.HasPrefix(m.Target, "/etc/") && slices.ContainsFunc(files, localFile.isBinary)
+	holdsData := writable && !m.isSourceCode() && (binary || errors.Is(err, errTooLarge))
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && (m.Source == "/etc/localtime" || m.Source == "/etc/timezone"):
 		c.warn(key, "%s is not available and is not mounted: set the variable TZ instead", name)
@@ -62,11 +72,13 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		c.fail(key, "%s does not exist: create it, or use a named volume", name)
 	case errors.Is(err, errTooLarge) && !slices.ContainsFunc(mounts, func(m mount) bool { return !m.isSourceCode() }):
 		c.warn(key, "%s is not mounted, because it %v: the image that is built from it must contain it", name, err)
+	case holdsData && c.seed != nil && m.isRelativeDirectory():
+		c.mountData(name, mounts)
 	case errors.Is(err, errTooLarge):
 		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it", name, err)
 	case err != nil && !missing:
 		c.fail(key, "%v", err)
-	case writable && !m.isSourceCode() && !strings.HasPrefix(m.Target, "/etc/") && slices.ContainsFunc(files, localFile.isBinary):
+	case holdsData:
 		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro", name)
 	default:
 		if len(files) > 0 {
@@ -98,14 +110,36 @@ func (c *converter) mountDirectory(name string, writable bool, files int, mounts
 		}
 		return
 	}
+	if files == 0 {
+		c.warn(mounts[0].key(), "%s is replaced by the %s", name, c.replaceBind(name, apply.BindEmpty, mounts))
+		return
+	}
+	c.warn(mounts[0].key(), "%s is replaced by the %s, with read-only copies of %s to which writes will fail: "+
+		"add :ro if the service only reads them",
+		name, c.replaceBind(name, apply.BindConfigs, mounts), english.Plural(files, "local file", ""))
+}
+
+// mountData replaces a directory of data with a volume or a share that starts as its copy.
+func (c *converter) mountData(name string, mounts []mount) {
+	m, to := mounts[0], c.replaceBind(name, apply.BindData, mounts)
+	c.seed(Seed{Dir: m.Source, To: to})
+	c.warnIfOutside(m.key(), m.Source)
+	c.warn(m.key(), "%s is replaced by the %s: the local files are copied only before its first use", name, to)
+}
+
+// replaceBind mounts the volume or the share for a writable directory. content is a value of apply.ComposeBindLabel.
+func (c *converter) replaceBind(name, content string, mounts []mount) resource.Object {
 	// The hash keeps "./db" apart from "../db" and from a volume named "db".
 	volume := hashedName(c.project.Name+"_"+filepath.Base(name), c.project.Name+" "+name)
-	replacement := c.mountStorage(storage{origin: name, name: volume, noCopy: files > 0}, mounts)
-	if files > 0 {
-		replacement += ", with read-only copies of " + english.Plural(files, "local file", "") +
-			" to which writes will fail: add :ro if the service only reads them"
-	}
-	c.warn(mounts[0].key(), "%s is replaced by the %s", name, replacement)
+	labels := types.Labels{apply.ComposeBindLabel: content}
+	return c.mountStorage(storage{origin: name, name: volume, labels: labels, noCopy: content == apply.BindConfigs}, mounts)
+}
+
+// isRelativeDirectory reports whether m mounts a directory by a relative path. An absolute path more often means storage
+// of the host, such as a media library.
+func (m mount) isRelativeDirectory() bool {
+	info, err := os.Stat(m.Source)
+	return err == nil && info.IsDir() && !filepath.IsAbs(m.written) && !strings.HasPrefix(m.written, "~")
 }
 
 func (c *converter) mountFiles(source string, files []localFile, mounts []mount) {
@@ -175,6 +209,7 @@ func readLocalFiles(source string) (files []localFile, err error) {
 	if source, err = filepath.EvalSymlinks(source); err != nil {
 		return nil, err
 	}
+	var unsuitable error // The walk continues, because a directory of data may have sockets and any symlinks.
 	err = filepath.WalkDir(source, func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() || entry.Name() == ".gitkeep" || entry.Name() == ".gitignore" {
 			return err
@@ -184,14 +219,19 @@ func readLocalFiles(source string) (files []localFile, err error) {
 		}
 		// In Docker, a symlink cannot expose a file outside the mounted directory either.
 		if target, err := filepath.EvalSymlinks(name); err != nil || !filetree.Within(target, source) {
-			return fmt.Errorf("symlink %s does not point to a file in %s", name, source)
+			unsuitable = fmt.Errorf("symlink %s does not point to a file in %s", name, source)
+			return nil
 		}
 		f, err := readLocalFile(name)
+		if err != nil && !errors.Is(err, errTooLarge) {
+			unsuitable = err
+			return nil
+		}
 		f.name = path.Clean("." + filepath.ToSlash(strings.TrimPrefix(name, source)))
 		files = append(files, f)
 		return err
 	})
-	return files, err
+	return files, cmp.Or(err, unsuitable)
 }
 
 func readLocalFile(name string) (localFile, error) {

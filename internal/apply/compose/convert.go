@@ -35,7 +35,10 @@ func Convert(ctx context.Context, o Options) (*argonv1.ConvertComposeResponse, e
 	if err != nil {
 		return nil, err
 	}
-	c := &converter{project: project, unresolved: unresolved, report: report{warnings: warnings}, documents: map[documentKey]document{}}
+	c := &converter{
+		project: project, unresolved: unresolved, seed: o.Seed,
+		report: report{warnings: warnings}, documents: map[documentKey]document{},
+	}
 	c.reportUnsupported(unsupported)
 	c.convert()
 	if len(c.errors) > 0 {
@@ -51,6 +54,7 @@ type converter struct {
 	project *types.Project
 	// unresolved is the project with its paths as written.
 	unresolved *types.Project
+	seed       func(Seed)
 	defaults   projectExtension
 	services   []*service
 	documents  map[documentKey]document

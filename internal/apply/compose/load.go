@@ -21,6 +21,9 @@ import (
 
 // Options selects a Compose project, like the global flags of "docker compose".
 type Options struct {
+	// Seed is called for each directory that the caller must copy before it creates the apps. If Seed is nil, such a
+	// directory is an error.
+	Seed func(Seed)
 	// Files are the Compose files, in the order in which they are merged. There is at least one.
 	Files []*argonv1.ManifestFile
 	// Dir is the project directory, against which relative paths are resolved.

@@ -14,6 +14,8 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/tmpfs"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // mount is one use of a volume or a local path by a service.
@@ -123,14 +125,14 @@ func (c *converter) mountAnonymous(mounts []mount) {
 const maxAnonymousVolumes = 100
 
 // mountStorage creates a volume or a share, mounts it, and returns its kind and name.
-func (c *converter) mountStorage(st storage, mounts []mount) string {
+func (c *converter) mountStorage(st storage, mounts []mount) resource.Object {
 	if !st.Shared && !usedConcurrently(mounts) {
 		c.addVolume(st)
 		for _, m := range mounts {
 			m.attach(st.name, st.noCopy)
 			m.service.awaitDirectly(mounts)
 		}
-		return "volume " + st.name
+		return resource.Object{Kind: catalog.KindVolume, Name: st.name}
 	}
 	name := c.addShare(st, mounts)
 	for _, m := range mounts {
@@ -142,7 +144,7 @@ func (c *converter) mountStorage(st storage, mounts []mount) string {
 			Name: name, Path: m.Target, ReadOnly: m.ReadOnly, Seed: !m.ReadOnly && !st.noCopy && !m.Volume.NoCopy,
 		})
 	}
-	return "share " + name
+	return resource.Object{Kind: catalog.KindShare, Name: name}
 }
 
 // awaitDirectly makes the jobs that use a volume before s direct dependencies, because an app releases

@@ -101,3 +101,28 @@ func TestUsageCoversTheSuccessorOfARemovedVolume(t *testing.T) {
 		t.Errorf("got %d bytes, want at least those of a new volume", got)
 	}
 }
+
+// Both local volumes are on S, so T needs a third one when its drain ends.
+func TestUsageCoversTheVolumeOfADrainedServer(t *testing.T) {
+	st := catalog.NewState()
+	for _, id := range []string{"S", "T"} {
+		st.Servers.Put(id, &argonv1.Server{
+			Meta: &argonv1.Meta{Id: id}, Roles: record.AllRoles(), Capabilities: []argonv1.Capability{record.CapContainers},
+		})
+	}
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: &argonv1.AppSpec{
+		Everywhere: true, Volumes: []*argonv1.AppVolume{{Name: "data-{instance}", SizeBytes: 10, Local: true}},
+	}})
+	for _, name := range []string{"data-1", "data-2"} {
+		st.Volumes.Put(name, &catalogv1.Volume{
+			Meta: &argonv1.Meta{Id: name, Name: name}, SizeBytes: 10,
+			Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: []*argonv1.Replica{{ServerId: "S"}},
+		})
+	}
+	for _, drain := range []*argonv1.Drain{{}, nil} {
+		st.Servers.Get("T").Drain = drain
+		if got := UsageOf(st).StorageBytes; got != 30 {
+			t.Errorf("drained = %v: got %d bytes, want 30", drain != nil, got)
+		}
+	}
+}

@@ -140,3 +140,13 @@ func (r rule) apply(newestFirst []*argonv1.Backup, kept map[*argonv1.Backup]bool
 		}
 	}
 }
+
+// CheckLatest returns an error if one of the backups with the given IDs, whose manifests cannot be read, may be newer than
+// latest. latest may be nil.
+func CheckLatest(latest *argonv1.Backup, unreadable []string) error {
+	if latest == nil || len(unreadable) == 0 || slices.Max(unreadable) <= latest.GetId() { // IDs sort by time.
+		return nil
+	}
+	return fmt.Errorf("a backup with a damaged manifest may be the latest of %s: specify an ID, such as %s",
+		record.FormatSubject(latest.GetSubject()), latest.GetId())
+}

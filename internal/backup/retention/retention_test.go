@@ -2,6 +2,7 @@ package retention
 
 import (
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,5 +56,13 @@ func TestExpired(t *testing.T) {
 func TestLatestIgnoresWrongClock(t *testing.T) {
 	if got := Latest(series("a", 0, year, 1), func(*argonv1.Backup) bool { return true }).GetId(); got != "2" {
 		t.Errorf("got backup %s, want 2", got)
+	}
+}
+
+func TestCheckLatest(t *testing.T) {
+	for unreadable, refused := range map[string]bool{"": false, "1 4": false, "6 1": true} {
+		if err := CheckLatest(&argonv1.Backup{Id: "5"}, strings.Fields(unreadable)); (err != nil) != refused {
+			t.Errorf("unreadable backups %q: got %v, want an error: %v", unreadable, err, refused)
+		}
 	}
 }

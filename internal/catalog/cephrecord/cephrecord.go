@@ -96,3 +96,9 @@ const (
 	FirstDaemonPort   = 6800
 	LastDaemonPort    = 7300
 )
+
+// Encrypted reports whether Argon has deployed a store and has encrypted all of its disks.
+func Encrypted(s *catalogv1.Store) bool {
+	disks := s.GetDeployment().GetDisks()
+	return len(disks) > 0 && !slices.ContainsFunc(disks, func(d *argonv1.CephDisk) bool { return d.GetKeyId() == "" })
+}

@@ -105,3 +105,8 @@ func clientsWithout(clients []*argonv1.ClientCertificate, ca string, now time.Ti
 
 // CABundle returns the trusted CA certificates as one PEM bundle.
 func CABundle(c *argonv1.Cluster) string { return strings.Join(CAs(c), "") }
+
+// AwaitsRejoin reports whether a server's record still describes a certificate from before a disaster recovery.
+func AwaitsRejoin(s *argonv1.Server, c *argonv1.Cluster) bool {
+	return slices.ContainsFunc(c.GetFormerCaCertificatesPem(), func(ca string) bool { return CAID(ca) == s.GetIssuingCa() })
+}

@@ -103,7 +103,8 @@ func DiskHealthy(d *argonv1.Disk) bool { return d.GetProblem() == "" }
 // AcceptsReplicas reports whether new replicas with the given storage requirements may be placed on
 // a disk, space permitting.
 func AcceptsReplicas(d *argonv1.Disk, want *argonv1.Storage) bool {
-	return DiskHealthy(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass())
+	return DiskHealthy(d) && !d.GetLeaving() && (want.GetClass() == "" || want.GetClass() == d.GetClass()) &&
+		(!want.GetEncrypted() || d.GetEncrypted())
 }
 
 // RoleLabel is a built-in server label that a volume can require. Every server with the vote role
@@ -134,8 +135,18 @@ func onMatchingDisk(s *argonv1.Server, r *argonv1.Replica, is func(*argonv1.Disk
 // server.
 func OnBadDisk(s *argonv1.Server, r *argonv1.Replica) bool { return !onMatchingDisk(s, r, DiskHealthy) }
 
+// ReasonMissing is the reason of a replica that stays in the in-sync set although its server cannot open it.
+const ReasonMissing = "its files are missing or damaged"
+
+// Missing reports whether a replica has ReasonMissing.
+func Missing(r *argonv1.Replica) bool { return r.GetReason() == ReasonMissing }
+
+// Unreadable reports whether a replica cannot serve data even if its server s is alive. Such a replica adds no
+// redundancy, and no other replica may be given up in its favour (D2).
+func Unreadable(s *argonv1.Server, r *argonv1.Replica) bool { return OnBadDisk(s, r) || Missing(r) }
+
 // Misplaced reports whether a replica must leave its disk because the disk is bad, being evacuated
-// or of the wrong class, or because its server s lacks a required label.
+// or unsuitable, or because its server s lacks a required label.
 func Misplaced(s *argonv1.Server, v *catalogv1.Volume, r *argonv1.Replica) bool {
 	if OnlyInParent(v) {
 		return OnBadDisk(s, r)
@@ -160,6 +171,8 @@ const (
 	// DiskNotFound is the value of Disk.problem when the catalog lists a disk but the server cannot
 	// find the disk.
 	DiskNotFound = "not found"
+	// DiskLocked is the value of Disk.problem when the cluster has no valid key for an encrypted disk.
+	DiskLocked = "locked, because the cluster has no valid key: rotate the key with the disk's recovery key"
 	// DiskAdopted is the value of Disk.problem when a disk's on-disk label names another server.
 	DiskAdopted = "another server has adopted the disk"
 )

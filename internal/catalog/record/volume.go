@@ -42,16 +42,17 @@ func BeingRemoved(r *argonv1.Replica) bool {
 // never attached or its last attachment ended cleanly.
 func Clean(v *catalogv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 }
 
-// RestoreGap is the minimum amount that is added to a volume's generation when the catalog is
-// restored from a backup. The gap is so large that the generation cannot have advanced that far
-// since the backup was taken.
-const RestoreGap = 1 << 32
+// AwaitsRecovery follows the name of a volume that cannot be used because Volume.recovery is set.
+const AwaitsRecovery = "is waiting for its record to be rebuilt from its replicas"
 
-// JustRestored reports whether a volume's replicas may still differ after the catalog was restored
-// from a backup. That is the case if the volume is not Clean and its replicas have not been
-// confirmed equal since the restore.
-func JustRestored(v *catalogv1.Volume) bool {
-	return !Clean(v) && v.GetGeneration() >= v.GetEqualBefore()+RestoreGap
+// Replica returns a volume's replica with the given ID, or nil if there is none.
+func Replica(v *catalogv1.Volume, id uint32) *argonv1.Replica {
+	for _, r := range v.GetReplicas() {
+		if r.GetId() == id {
+			return r
+		}
+	}
+	return nil
 }
 
 // ScrubPending reports whether a scrub of a volume was requested and has not finished.
@@ -137,6 +138,9 @@ func SnapshotServers(v *catalogv1.Volume, s *argonv1.Snapshot) []string {
 func NoInSyncReplica(v *catalogv1.Volume) string {
 	return "volume " + v.GetMeta().GetName() + " has no in-sync replica"
 }
+
+// MaxDamagedRanges is the maximum number of damaged ranges in a volume's record.
+const MaxDamagedRanges = 64
 
 // DamagedRanges returns the unreadable ranges of a volume and of its existing snapshots.
 func DamagedRanges(v *catalogv1.Volume) []*argonv1.DamagedRange {

@@ -271,7 +271,7 @@ func terminalSize(f *os.File) (columns, rows uint32) {
 }
 
 func forwardInput(in io.Reader, send func(*argonv1.ExecInAppRequest) error) {
-	buf := make([]byte, 16<<10)
+	buf := make([]byte, 256<<10)
 	for {
 		n, err := in.Read(buf)
 		if n > 0 && send(&argonv1.ExecInAppRequest{Input: bytes.Clone(buf[:n])}) != nil {

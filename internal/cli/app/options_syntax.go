@@ -77,7 +77,10 @@ func formatTmpfs(t *argonv1.TmpfsMount) string {
 	add(t.GetGid() != 0, fmt.Sprint("gid=", t.GetGid()))
 	add(t.GetExec(), "exec")
 	add(t.GetReadOnly(), "ro")
-	return strings.TrimSuffix(t.GetPath()+":"+strings.Join(options, ","), ":")
+	if len(options) == 0 {
+		return t.GetPath()
+	}
+	return t.GetPath() + ":" + strings.Join(options, ",")
 }
 
 // formatSize returns a size as one word, or "" for zero.

@@ -45,7 +45,7 @@ func TestOptionFlags(t *testing.T) {
 
 // FuzzListOptions checks that whatever a flag accepts is shown in a form that it accepts too.
 func FuzzListOptions(f *testing.F) {
-	for _, seed := range []string{"/a:mode=700,ro", "core=1", "/dev/a:/dev/b:r", "a:[::1]"} {
+	for _, seed := range []string{"/a:mode=700,ro", "core=1", "/dev/a:/dev/b:r", "a:[::1]", ":mode=:"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -46,9 +47,9 @@ the app's name resolves to all instances, and NAME-1 to the first.
 Specify a volume as NAME:PATH[:ro|:rw]. It is created if needed. Options follow
 after commas: size=SIZE (default 10GiB), replicas=N (default 2), local to keep
 the volume on one server, store=NAME to keep it in a Ceph store, class=CLASS and
-only-on=KEY=VALUE to restrict its disks and servers, xfs instead of ext4, and ro
-for read-only. With {instance} in the name, such as data-{instance}:/data, each
-instance has its own volume.
+only-on=KEY=VALUE to restrict its disks and servers, encrypt to require
+encrypted disks, xfs instead of ext4, and ro for read-only. With {instance} in
+the name, such as data-{instance}:/data, each instance has its own volume.
 {instance} is replaced by the instance number, also in arguments and in the
 values of --env.`,
 		Example: `  argon app run web --image nginx:1.27 --instances 3 --publish 80:80
@@ -133,8 +134,8 @@ With --timeout, the command keeps waiting for a paused update.
 		if req.Labels, req.RemoveLabels, err = labels.Read(cmd); err != nil {
 			return err
 		}
-		// Apply the flags to a scratch spec, to find syntax errors before any image is imported.
-		return flags.read(cmd, args, &argonv1.AppSpec{})
+		// Apply the flags to a scratch spec, to find syntax errors before any image is imported. The app may be a job.
+		return flags.read(cmd, args, &argonv1.AppSpec{Job: &argonv1.Job{}})
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		image, imported, err := resolveUpdate(ctx, sess, c, imageSource(flags.source(cmd, args), args[0], flags.pull))
@@ -361,8 +362,8 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	if of.Limits = limits; proto.Equal(limits, &argonv1.Limits{}) {
 		of.Limits = nil
 	}
-	if p.job || p.tasks.GetSchedule() != "" || s.GetJob() != nil {
-		p.readJob(given, s)
+	if err := p.readJob(given, s); err != nil {
+		return command.Usagef(cmd, "%v", err)
 	}
 	if given("reload-signal") {
 		c.ReloadSignal = p.reloadSignal
@@ -380,8 +381,8 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 }
 
 // readJob applies the given job flags to a spec.
-func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) {
-	if s.Job == nil {
+func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) error {
+	if s.Job == nil && (p.job || p.tasks.GetSchedule() != "") {
 		s.Job = &argonv1.Job{}
 	}
 	for flag, do := range map[string]func(){
@@ -393,10 +394,15 @@ func (p *appFlags) readJob(given func(string) bool, s *argonv1.AppSpec) {
 		"time-zone":    func() { s.Job.TimeZone = p.tasks.GetTimeZone() },
 		"replace":      func() { s.Job.Replace = p.tasks.GetReplace() },
 	} {
-		if given(flag) {
-			do()
+		if !given(flag) {
+			continue
 		}
+		if s.Job == nil {
+			return fmt.Errorf("--%s applies only to a job: add --job or a schedule", flag)
+		}
+		do()
 	}
+	return nil
 }
 
 // addLists adds the entries of the list flags to s.

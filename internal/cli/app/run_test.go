@@ -41,3 +41,17 @@ func TestAppPlacementFlags(t *testing.T) {
 		t.Error("ParseAppVolumes accepted a label without a value")
 	}
 }
+
+func TestJobFlagsNeedAJob(t *testing.T) {
+	var flags appFlags
+	cmd := &cobra.Command{}
+	flags.add(&session.Session{}, cmd)
+	if err := cmd.ParseFlags([]string{"--retries", "3"}); err != nil {
+		t.Fatal(err)
+	}
+	for _, job := range []*argonv1.Job{nil, {}} {
+		if err := flags.read(cmd, nil, &argonv1.AppSpec{Job: job}); (err == nil) != (job != nil) {
+			t.Errorf("is a job = %v: got the error %v", job != nil, err)
+		}
+	}
+}

@@ -82,7 +82,7 @@ data. Deletion protection is respected. For a Compose project, --prune without
 			}
 		}
 		pruneEarly := func() error { return prune(ctx, sess, c, req, early, force, yes) }
-		if err := Execute(ctx, sess, c, req.GetFiles(), plan, wait, pruneEarly); err != nil {
+		if err := Execute(ctx, sess, c, req.GetFiles(), plan, in.seeds, wait, pruneEarly); err != nil {
 			return err
 		}
 		return prune(ctx, sess, c, req, late, force, yes)
@@ -140,6 +140,7 @@ type input struct {
 	prune    bool
 	selector map[string]string
 	pull     argonv1.PullPolicy
+	seeds    []compose.Seed // set by request
 }
 
 func (in *input) addFlags(cmd *cobra.Command) {
@@ -168,6 +169,7 @@ func (in *input) request(ctx context.Context, sess *session.Session) (*argonv1.P
 	}
 	req := &argonv1.PlanApplyRequest{Pull: in.pull, Files: files, PruneSelector: in.selector}
 	if project != nil {
+		project.Seed = func(s compose.Seed) { in.seeds = append(in.seeds, s) }
 		converted, err := compose.Convert(ctx, *project)
 		if err != nil {
 			return nil, err

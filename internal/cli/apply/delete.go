@@ -28,8 +28,8 @@ func NewDeleteCommand(sess *session.Session) *cobra.Command {
 this includes services that are no longer in the files.
 
 Volumes, shares and the disks of machines are kept unless you pass --volumes.
-External resources, and resources that something else still uses, are always
-kept. Removing data or a machine requires confirmation.`,
+External resources, the data of bind mounts, and resources that something else
+still uses are always kept. Removing data or a machine requires confirmation.`,
 		Example: `  argon delete -f compose.yaml
   argon delete -f compose.yaml --volumes
   argon delete --selector compose.project=shop`,

@@ -12,9 +12,12 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/apply/compose"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/cp"
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -22,14 +25,17 @@ import (
 
 // Execute carries out the changes that `argon apply` has planned. It imports the images, runs the
 // plan's steps, and waits for the apps and machines. Steps that are marked as deferred run last,
-// because they may refer to app instances. Execute calls beforeSteps once the images are ready.
+// because they may refer to app instances. Execute calls beforeSteps once the images and the seeds are ready.
 func Execute(
-	ctx context.Context, sess *session.Session, c *client.Client,
-	files []*argonv1.ManifestFile, plan *argonv1.PlanApplyResponse, wait cliflag.Wait, beforeSteps func() error,
+	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile,
+	plan *argonv1.PlanApplyResponse, seeds []compose.Seed, wait cliflag.Wait, beforeSteps func() error,
 ) error {
 	var first, deferred []*argonv1.ApplyStep
 	steps, err := prepareImages(ctx, sess, c, files, plan.GetSteps())
 	if err != nil {
+		return err
+	}
+	if steps, err = prepareData(ctx, sess, c, files, steps, seeds); err != nil {
 		return err
 	}
 	if err := beforeSteps(); err != nil {
@@ -60,6 +66,35 @@ func Execute(
 	}
 	_, err = runSteps(ctx, sess, c, files, deferred)
 	return err
+}
+
+// prepareData runs the steps that the seeds need, and then copies the seeds, so that no app starts without its data. It
+// returns the remaining steps.
+func prepareData(
+	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile,
+	steps []*argonv1.ApplyStep, seeds []compose.Seed,
+) (rest []*argonv1.ApplyStep, _ error) {
+	if len(seeds) == 0 {
+		return steps, nil
+	}
+	var storage []*argonv1.ApplyStep
+	for _, s := range steps {
+		switch s.GetResource().GetKind() {
+		case catalog.KindStore, catalog.KindNetwork, catalog.KindVolume, catalog.KindShare:
+			storage = append(storage, s)
+		default:
+			rest = append(rest, s)
+		}
+	}
+	if _, err := runSteps(ctx, sess, c, files, storage); err != nil {
+		return nil, err
+	}
+	for _, s := range seeds {
+		if err := cp.Seed(ctx, sess, c, s.Dir, s.To.Kind, s.To.Name); err != nil {
+			return nil, fmt.Errorf("copy %s to %s: %w", s.Dir, s.To, err)
+		}
+	}
+	return rest, nil
 }
 
 // runSteps asks the server to run steps, and shows the progress. It returns the new revisions of the apps that

@@ -118,7 +118,7 @@ func rulesOf(f protoreflect.FieldDescriptor, byDefault string) (rules []string) 
 		}
 	}
 	limits := schema.Limits(f)
-	add(schema.RefersTo(f) != nil, "names a ", schema.Noun(schema.RefersTo(f).GetKind()))
+	add(schema.RefersTo(f) != nil, "refers to the kind ", schema.Noun(schema.RefersTo(f).GetKind()))
 	add(limits.GetRequired(), "required")
 	add(schema.Range(f) != "", schema.Range(f))
 	add(limits.GetString().HasMaxBytes(), "at most ", limits.GetString().GetMaxBytes(), " bytes")

@@ -32,7 +32,7 @@ import (
 const pruneWait = time.Minute
 
 func (r *repository) list(ctx context.Context, f output.Format, subject, policy string) error {
-	list, err := r.matching(ctx, subject, policy)
+	list, _, err := r.matching(ctx, subject, policy)
 	if err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func addOfflinePrune(sess *session.Session, cmd *cobra.Command, format *output.F
 		if proto.Size(&p.keep) == 0 && slices.ContainsFunc(names, f.Changed) {
 			return command.Usagef(cmd, "specify a retention rule that keeps backups, such as --keep-daily 7")
 		}
-		list, err := r.matching(ctx, "", p.policy)
+		list, _, err := r.matching(ctx, "", p.policy)
 		if err == nil && len(list) == 0 && p.policy != "" {
 			err = fmt.Errorf("policy %s has no backups in %s", p.policy, r.spec.Url)
 		}

@@ -105,13 +105,13 @@ func (r *repository) open(ctx context.Context, location locationFlags, keyFile s
 }
 
 // matching returns the backups of a KIND/NAME and a policy, either of which may be empty. If the user
-// has selected a project, it returns only that project's backups.
-func (r *repository) matching(ctx context.Context, name, policy string) (list []*argonv1.Backup, err error) {
+// has selected a project, it returns only that project's backups. It also returns the IDs of all unreadable backups.
+func (r *repository) matching(ctx context.Context, name, policy string) (list []*argonv1.Backup, unreadable []string, err error) {
 	var subject *argonv1.BackupSubject
 	project := record.ProjectKey(r.sess.Project)
 	if name != "" {
 		if subject, err = backupplan.ParseSubject(name, project); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	all, unreadable, err := r.List(ctx)
@@ -127,7 +127,7 @@ func (r *repository) matching(ctx context.Context, name, policy string) (list []
 			list = append(list, b)
 		}
 	}
-	return list, err
+	return list, unreadable, err
 }
 
 // find resolves a BACKUP argument.
@@ -140,7 +140,7 @@ func (r *repository) find(ctx context.Context, name string) (*argonv1.Backup, er
 		}
 		return b, err
 	}
-	list, err := r.matching(ctx, name, "")
+	list, unreadable, err := r.matching(ctx, name, "")
 	b := retention.Latest(list, func(*argonv1.Backup) bool { return true })
 	switch {
 	case err != nil || name == "" || b == nil:
@@ -151,5 +151,5 @@ func (r *repository) find(ctx context.Context, name string) (*argonv1.Backup, er
 				name, b.GetId(), b.GetClusterName()),
 		})
 	}
-	return b, nil
+	return b, retention.CheckLatest(b, unreadable)
 }

@@ -72,7 +72,7 @@ func checkpointColumns(sess *session.Session) []output.Column[*argonv1.Checkpoin
 			return output.Plain(output.Age(sess.Now(), v.GetCheckpoint().GetMeta().GetCreated()))
 		}},
 		{Name: "reason", Value: func(v view) output.Cell {
-			return output.Plain(cmp.Or(v.GetCheckpoint().GetReason(), v.GetCheckpoint().GetPauseReason()))
+			return output.Plain(cmp.Or(v.GetCheckpoint().GetReason(), v.GetUnusableReason(), v.GetCheckpoint().GetPauseReason()))
 		}},
 	}
 }

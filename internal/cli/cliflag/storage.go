@@ -3,6 +3,7 @@ package cliflag
 import (
 	"cmp"
 	"errors"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -51,6 +52,10 @@ func AddConstraints(cmd *cobra.Command, to **argonv1.Storage) {
 	cmd.Flags().Func("class", "store the data only on disks of this `CLASS`", func(class string) error {
 		ensureStorage(to).Class = class
 		return nil
+	})
+	cmd.Flags().BoolFunc("encrypt", "store the data only on encrypted disks", func(value string) (err error) {
+		ensureStorage(to).Encrypted, err = strconv.ParseBool(value)
+		return err
 	})
 	cmd.Flags().Func("only-on", "store the data only on servers with label `KEY=VALUE` (repeatable)", func(label string) error {
 		key, value, _ := strings.Cut(label, "=")

@@ -56,6 +56,7 @@ var adviceByAction = map[argonv1.RemedyAction]string{
 	argonv1.RemedyAction_REMEDY_ACTION_IMPORT_MACHINE: "import all disks with `argon machine import {name} FILE`",
 	argonv1.RemedyAction_REMEDY_ACTION_PROMOTE:        "if no replica can come back, see `argon help volume promote`",
 	argonv1.RemedyAction_REMEDY_ACTION_CHOOSE_REPLICA: "choose this one with `argon volume promote {name} {arg=SERVER} --accept-loss`",
+	argonv1.RemedyAction_REMEDY_ACTION_ADOPT:          "see `argon volume orphans`, then `argon volume adopt`",
 	argonv1.RemedyAction_REMEDY_ACTION_ADD_DISK:       "connect it and run `argon disk add`",
 	argonv1.RemedyAction_REMEDY_ACTION_REMOVE_LOST:    "remove it with `argon {noun} rm {name}`",
 	argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS:    "see `argon events --kind {kind}`",

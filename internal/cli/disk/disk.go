@@ -30,7 +30,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		`  argon disk add s1 /dev/nvme1n1 --class nvme
   argon disk ls
   argon disk replace s1 d1 /dev/nvme2n1`,
-		listCommand(sess), showCommand(sess), addCommand(sess), setCommand(sess), removeCommand(sess), replaceCommand(sess))
+		listCommand(sess), showCommand(sess), addCommand(sess), setCommand(sess), removeCommand(sess), replaceCommand(sess),
+		recoveryKeyCommand(sess), rotateKeyCommand(sess))
 }
 
 func listCommand(sess *session.Session) *cobra.Command {
@@ -117,15 +118,25 @@ separate file system. A device is formatted, and the server mounts it from then
 on. A device that has a file system or partitions is rejected.
 
 A disk that this cluster has used before, on any server, is never formatted: its
-replicas are adopted.`,
+replicas are adopted.
+
+With --encrypt, the cluster holds the device's key and unlocks it at each boot.`,
 		Example: "  argon disk add s1 /dev/nvme1n1 --class nvme\n  argon disk add s2 /mnt/big\n  argon disk add s3 /dev/sdc --store big",
 	}
 	var confirmFlag confirm.Flag
 	confirmFlag.Add(cmd)
-	class := cmd.Flags().String("class", "", "disk class that volumes can request, such as nvme")
-	store := cmd.Flags().String("store", "", "add the device to the Ceph store with this `NAME`")
+	req := &argonv1.AddDiskRequest{}
+	cmd.Flags().BoolVar(&req.Encrypt, "encrypt", false, "encrypt the device with LUKS2")
+	readKey := cliflag.AddRecoveryKey(cmd, "unlock a disk that the cluster has no key for with the key in `FILE`")
+	cmd.Flags().StringVar(&req.Class, "class", "", "disk class that volumes can request, such as nvme")
+	cmd.Flags().StringVar(&req.Store, "store", "", "add the device to the Ceph store with this `NAME`")
+	cmd.PreRunE = func(*cobra.Command, []string) (err error) {
+		req.RecoveryKey, err = readKey()
+		return err
+	}
 	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
-		return addDisk(ctx, sess, c, confirmFlag, &argonv1.AddDiskRequest{Server: args[0], Path: args[1], Class: *class, Store: *store})
+		req.Server, req.Path = args[0], args[1]
+		return addDisk(ctx, sess, c, confirmFlag, req)
 	})
 }
 
@@ -147,6 +158,9 @@ func addDisk(ctx context.Context, sess *session.Session, c *client.Client, confi
 	}
 	req.DryRun = false
 	added, err := session.CallWithProgress(ctx, sess, "adding "+req.GetPath(), c.Servers.AddDisk, req)
+	if key := added.GetRecoveryKey(); key != "" {
+		fmt.Fprintf(sess.Err, "Save the recovery key of disk %s outside the cluster:\n%s\n", added.GetDisk(), key)
+	}
 	for _, line := range added.GetAdoptions() {
 		if !slices.Contains(res.GetAdoptions(), line) { // Adoptions from the dry run were already shown in the confirmation prompt.
 			fmt.Fprintln(sess.Err, line)
@@ -182,7 +196,7 @@ func removeCommand(sess *session.Session) *cobra.Command {
 		Short: "Drain and remove a disk",
 		Long: `Moves a disk's replicas to other disks while they remain in use. Once the disk
 is no longer listed, it can be physically removed. The disk "main" stays listed
-but receives no new replicas.`,
+but receives no new replicas. The key of an encrypted disk is destroyed.`,
 		Example: "  argon disk rm s1 d2",
 	}, removeDisk)
 }
@@ -197,6 +211,7 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 		Use: "replace SERVER DISK PATH", Short: "Replace a disk with a new one of the same class",
 		Example: "  argon disk replace s1 d2 /dev/sdf",
 	}
+	encrypt := cmd.Flags().Bool("encrypt", false, "encrypt the new device with LUKS2 (default: if the old disk is encrypted)")
 	var confirmFlag confirm.Flag
 	confirmFlag.Add(cmd)
 	return changeCommand(sess, cmd, func(ctx context.Context, c *client.Client, args []string) error {
@@ -207,6 +222,7 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 		if err := addDisk(ctx, sess, c, confirmFlag,
 			&argonv1.AddDiskRequest{
 				Server: args[0], Path: args[2], Class: old.GetDisk().GetClass(), Store: old.GetStore(),
+				Encrypt: *encrypt || old.GetDisk().GetEncrypted() && !cmd.Flags().Changed("encrypt"),
 			}); err != nil {
 			return err
 		}
@@ -224,6 +240,7 @@ var Columns = []output.Column[*argonv1.DiskView]{
 		}
 		return output.Plain(v.GetDisk().GetClass())
 	}},
+	output.Text("encrypted", encryption),
 	{Name: "used", Value: func(v *argonv1.DiskView) output.Cell {
 		if u := v.GetUsage(); u != nil {
 			return output.Usage(u.GetTotalBytes()-u.GetFreeBytes(), u.GetTotalBytes())

@@ -4,7 +4,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/filetool"
 	"github.com/argon-cluster/argon/internal/app/container/setup"
+	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -29,6 +31,20 @@ func NewSetupCommand(sess *session.Session) *cobra.Command {
 		Hidden:  true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return setup.Run(cmd.Context(), args, output.Raw(sess.Err))
+		},
+	}
+}
+
+// NewFileToolCommand returns the hidden command that containers run if this executable is also the setup helper.
+func NewFileToolCommand(sess *session.Session) *cobra.Command {
+	return &cobra.Command{
+		Use:                filetool.Subcommand,
+		Short:              "Copy files inside a container on behalf of argon cp",
+		Example:            "  argon " + filetool.Subcommand + " send /data",
+		Hidden:             true,
+		DisableFlagParsing: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return &command.ExitError{Code: filetool.Main(cmd.Context(), args, sess.In, output.Raw(sess.Out), sess.Err)}
 		},
 	}
 }

@@ -97,7 +97,7 @@ func diskAddCommand(sess *session.Session) *cobra.Command {
 	cliflag.AddStorage(cmd, &storage)
 	setRunUpdate(sess, cmd, func(_ context.Context, _ *client.Client, req *client.Change, volume string) error {
 		if storage != nil && size.Bytes == 0 {
-			return errors.New("--class and --only-on require --size: for an existing volume, see `argon volume set`")
+			return errors.New("--store, --class, --only-on and --encrypt require --size: for an existing volume, see `argon volume set`")
 		}
 		if size.Bytes == 0 {
 			req.Devices.Attach = []string{volume}

@@ -8,7 +8,7 @@ var flagGroups = []command.FlagGroup{
 	{Title: "Import source", Flags: []string{"format", "ssh", "ssh-command", "sudo", "stop", "last"}},
 	{
 		Title: "Image and disks", Flags: []string{
-			"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "store", "replicas", "class", "only-on",
+			"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "store", "replicas", "class", "encrypt", "only-on",
 		},
 	},
 	{Title: "CPU and memory", Flags: []string{

@@ -134,3 +134,11 @@ func OrDash(s string) string {
 	}
 	return s
 }
+
+// Required formats whether something is required.
+func Required(yes bool) string {
+	if yes {
+		return "required"
+	}
+	return "optional"
+}

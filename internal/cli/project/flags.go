@@ -86,6 +86,7 @@ func featureNames(v *argonv1.Project) (names []string) {
 func addFlags(cmd *cobra.Command) *specFlags {
 	f := &specFlags{}
 	cmd.Flags().StringVar(&f.spec.Description, "description", "", "describe the project with `TEXT`")
+	cmd.Flags().BoolVar(&f.spec.RequireEncryption, "encrypt", false, "keep all volumes and shares on encrypted disks")
 	for i, q := range quotas {
 		cmd.Flags().StringVar(&f.limits[i], q.flag, "", q.usage+`, or "unlimited"`)
 	}

@@ -65,7 +65,7 @@ func setCommand(k commands) *cobra.Command {
 	flags.networks.AddRemoval(cmd, "remove-network", "stop sharing the bridged network `NAME` with the project")
 	fields := map[string]string{
 		"description": "description", "allow": "host_access", "disallow": "host_access",
-		"network": "network_ids", "remove-network": "network_ids",
+		"network": "network_ids", "remove-network": "network_ids", "encrypt": "require_encryption",
 	}
 	for _, q := range quotas {
 		fields[q.flag] = "quota"
@@ -100,6 +100,7 @@ var columns = []column{
 }
 
 var details = []column{
+	output.Text("encryption", func(v *argonv1.Project) string { return output.Required(v.GetSpec().GetRequireEncryption()) }),
 	output.Text("description", func(v *argonv1.Project) string { return v.GetSpec().GetDescription() }),
 	output.Text("host access", func(v *argonv1.Project) string { return strings.Join(featureNames(v), ", ") }),
 	output.Text("shared networks", func(v *argonv1.Project) string { return strings.Join(v.GetSpec().GetNetworkIds(), ", ") }),

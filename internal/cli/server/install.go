@@ -17,8 +17,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/install"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
 
@@ -32,6 +34,7 @@ type installFlags struct {
 	cluster, name, zone, address, data string
 	witness, minimal                   bool
 	completion, ceph, hypervisor       string
+	encrypt, recoveryKey               string
 	emulators                          []string
 	// packages are the Debian packages of the emulators.
 	packages []install.Dependency
@@ -66,11 +69,17 @@ the executable from the cluster.`,
 	flags.StringVar(&n.hypervisor, "hypervisor", "qemu", "hypervisor to install: qemu, or xen, which takes effect after a reboot")
 	flags.StringSliceVar(&n.emulators, "emulator", nil,
 		"also install QEMU and the firmware for machines of these `ARCHITECTURES`, such as aarch64,s390x")
-	flags.BoolVar(&n.minimal, "minimal", false, "do not install the packages for UEFI, TPM, disk health and file restore")
+	flags.BoolVar(&n.minimal, "minimal", false, "do not install the packages for UEFI, TPM, disk health, disk encryption and file restore")
+	flags.StringVar(&n.encrypt, "encrypt", "", "format this empty `DEVICE` for the data directory, encrypted and unlocked by the TPM")
+	readKey := cliflag.AddRecoveryKey(cmd,
+		"unlock the device of --encrypt with the key in `FILE`, enroll the TPM again, and replace the key")
 	completion.Words(cmd, "hypervisor", "qemu", "xen")
 	completion.Words(cmd, "emulator", cliflag.Architectures()...)
 	AddJoinFlags(cmd, &n.name, &n.zone, &n.address, &n.data, &n.witness)
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if n.recoveryKey, err = readKey(); err != nil {
+			return err
+		}
 		switch {
 		case flags.Changed("ceph") && n.ceph != "client" && n.ceph != "server":
 			return command.Usagef(cmd, "invalid --ceph %q (want client or server)", n.ceph)
@@ -78,6 +87,8 @@ the executable from the cluster.`,
 			return command.Usagef(cmd, "--init and --join are mutually exclusive")
 		case n.join == "" && flags.Changed("token"):
 			return command.Usagef(cmd, "--token requires --join")
+		case n.encrypt == "" && (flags.Changed("encrypt") || n.recoveryKey != ""):
+			return command.Usagef(cmd, "name the device with --encrypt")
 		case !n.init && flags.Changed("cluster-name"):
 			return command.Usagef(cmd, "--cluster-name requires --init")
 		}
@@ -131,7 +142,8 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 	started, err := install.Run(ctx, install.Options{
 		Witness: n.witness, Minimal: n.minimal, CephClient: n.ceph != "", CephServer: n.ceph == "server",
 		Xen: n.hypervisor == "xen", Emulators: n.packages, Completion: n.completion, Output: sess.Err,
-		Progress: func(line string) { fmt.Fprintln(sess.Err, line) },
+		Encryption: n.encryption(sess),
+		Progress:   func(line string) { fmt.Fprintln(sess.Err, line) },
 	})
 	switch {
 	case err != nil:
@@ -152,6 +164,20 @@ func installServer(ctx context.Context, sess *session.Session, n *installFlags) 
 		return err
 	}
 	return initOrJoin(ctx, sess, c, n, token, state)
+}
+
+// encryption returns the options of --encrypt, or nil.
+func (n *installFlags) encryption(sess *session.Session) *install.Encryption {
+	if n.encrypt == "" {
+		return nil
+	}
+	id, _, err := identity.Dir(client.DefaultDir).Load()
+	return &install.Encryption{
+		Device: n.encrypt, RecoveryKey: luks.Key(n.recoveryKey), Configured: id != nil || err != nil,
+		ShowKey: func(key luks.Key) {
+			fmt.Fprintf(sess.Out, "Save the recovery key of the data directory outside the cluster. It is not shown again:\n%s\n", key)
+		},
+	}
 }
 
 // waitForServer waits until the newly started server responds.

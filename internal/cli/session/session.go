@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/host/luks"
 )
 
 // Session holds the state that commands share: the standard streams and the server to connect to.
@@ -78,6 +79,9 @@ func (s *Session) dial(project string, interceptors ...connect.Interceptor) (*cl
 	}
 	options := client.Options{Project: project, PinNames: !s.allProjects, Interceptors: interceptors}
 	if s.Server == "" {
+		if err := luks.CheckMounted(s.Dir); err != nil && s.Socket == "" {
+			return nil, err
+		}
 		options.Socket = cmp.Or(s.Socket, client.SocketPath(s.Dir))
 		return client.Dial(options)
 	}

@@ -46,6 +46,7 @@ device that holds data or is in use is rejected. Add and remove disks later with
 		Example: "  argon store create big --disk s1:/dev/sdb --disk s2:/dev/sdb --disk s3:/dev/sdb",
 	}
 	cmd.Flags().StringArrayVar(&spec.Disks, "disk", nil, "empty block device, as `SERVER:PATH` (repeatable)")
+	cmd.Flags().BoolVar(&spec.Encrypted, "encrypt", false, "encrypt all disks of the store with LUKS2")
 	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0,
 		"store `N` replicas of all data: 1, 2 or 3 (default 3, or the number of servers with disks if lower)")
 	return creation(sess, cmd, func() (*argonv1.Store, error) {

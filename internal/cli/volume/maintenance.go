@@ -128,7 +128,7 @@ week; see argon cluster set.`,
 		}
 		if wait && s.GetUnresolved() > 0 {
 			return errors.Join(err, fmt.Errorf("volume %s: %s, and no replica is known to be good, so the data cannot be repaired",
-				args[0], regionsDiffer(s.GetUnresolved())))
+				args[0], regionsDamaged(s.GetUnresolved())))
 		}
 		return err
 	})

@@ -130,6 +130,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 			}
 			return output.Plain(driver.For(&catalogv1.Volume{Store: v.GetStatus().GetEngine()}).Description().Summary)
 		}},
+		output.Text("encryption", func(v view) string { return output.Required(v.GetSpec().GetStorage().GetEncrypted()) }),
 		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetSpec().GetStorage().GetClass()) }},
 		{Name: "only on", Value: func(v view) output.Cell {
 			return output.Plain(output.Labels(v.GetSpec().GetStorage().GetServerLabels()))
@@ -184,7 +185,7 @@ func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
 	case s.GetUnresolved() > 0:
 		return output.Cell{
 			Text: fmt.Sprintf("%s ago: %s, no replica is known to be good",
-				output.Age(sess.Now(), s.GetFinishedAt()), regionsDiffer(s.GetUnresolved())), Color: output.Red,
+				output.Age(sess.Now(), s.GetFinishedAt()), regionsDamaged(s.GetUnresolved())), Color: output.Red,
 		}
 	case s.GetRepaired() > 0:
 		return output.Cell{
@@ -195,11 +196,8 @@ func scrubState(sess *session.Session, s *argonv1.Scrub) output.Cell {
 	return output.Cell{Text: output.Age(sess.Now(), s.GetFinishedAt()) + " ago: no differences", Color: output.Green}
 }
 
-func regionsDiffer(n uint64) string {
-	if n == 1 {
-		return "1 region differs"
-	}
-	return fmt.Sprintf("%d regions differ", n)
+func regionsDamaged(n uint64) string {
+	return english.Plural(int(n), "region is", "regions are") + " damaged"
 }
 
 func isExternal(v *argonv1.Volume) bool {

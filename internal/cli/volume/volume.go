@@ -32,7 +32,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess),
 		cloneCommand(sess), renameCommand(sess), connectCommand(sess), promoteCommand(sess),
 		setCommand(sess), resizeCommand(sess), moveCommand(sess), flattenCommand(sess), scrubCommand(sess),
-		exportCommand(sess), importCommand(sess), trustCommand(sess))
+		exportCommand(sess), importCommand(sess), trustCommand(sess), orphansCommand(sess), adoptCommand(sess))
 }
 
 func createCommand(sess *session.Session) *cobra.Command {
@@ -238,7 +238,8 @@ func promoteCommand(sess *session.Session) *cobra.Command {
 		Short: "Promote a stale replica after all in-sync replicas are lost",
 		Long: `Makes the replica on SERVER the only in-sync replica, although it may lack
 acknowledged writes. Use this as a last resort after all in-sync replicas are
-permanently lost. The command reports which data is lost.`,
+permanently lost, or to stop waiting for a server after a recovery of the
+catalog. The command reports which data is lost.`,
 		Example:           "  argon volume promote db s2 --accept-loss",
 		Args:              command.Takes("NAME", "SERVER"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume], completion.ServerNames),

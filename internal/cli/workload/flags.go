@@ -48,7 +48,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 		v.Path = path
 		for _, part := range options {
 			key, value, hasValue := strings.Cut(part, "=")
-			if hasValue && slices.Contains([]string{"ro", "rw", "copy", "nocopy", "local", "ext4", "xfs"}, key) {
+			if hasValue && slices.Contains([]string{"ro", "rw", "copy", "nocopy", "local", "encrypt", "ext4", "xfs"}, key) {
 				return nil, fmt.Errorf("--volume %q: option %s takes no value", spec, key)
 			}
 			switch key {
@@ -65,6 +65,9 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				v.Local = true
 			case "ext4", "xfs":
 				v.FileSystem = key
+			case "encrypt":
+				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
+				v.Storage.Encrypted = true
 			case "class":
 				v.Storage = cmp.Or(v.GetStorage(), &argonv1.Storage{})
 				v.Storage.Class = value
@@ -95,7 +98,7 @@ func ParseAppVolumes(specs []string, existing ...*argonv1.AppVolume) (list []*ar
 				v.Replicas = uint32(n)
 			default:
 				return nil, fmt.Errorf("--volume %q: unknown option %q (want ro, rw, size=, store=, replicas=, class=, "+
-					"only-on=, subpath=, nocopy, local, ext4 or xfs)",
+					"only-on=, subpath=, nocopy, local, encrypt, ext4 or xfs)",
 					spec, part)
 			}
 		}

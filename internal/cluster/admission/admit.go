@@ -100,7 +100,7 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err != nil {
 		return nil, err
 	}
-	former, err := previousRecord(req, c, servers)
+	former, err := previousRecord(req, rec, c, servers)
 	if err != nil {
 		return nil, err
 	}

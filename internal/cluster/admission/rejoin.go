@@ -4,10 +4,13 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/oklog/ulid/v2"
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
@@ -16,7 +19,7 @@ import (
 // Such a server presents a certificate from the CA that was in use before the recovery. The result
 // is nil if the request has no such certificate. If the catalog has no record of the server, the
 // result is a new record that has only an ID and no revision.
-func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
+func previousRecord(req *argonv1.AdmitRequest, tok *argonv1.Token, c *argonv1.Cluster, servers []*argonv1.Server) (*argonv1.Server, error) {
 	if req.GetFormerCertificatePem() == "" {
 		return nil, nil
 	}
@@ -24,9 +27,15 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 	if err != nil {
 		return nil, fmt.Errorf("parse the server's certificate from before the restore: %w", err)
 	}
-	who, err := verifyFormer(cert, c)
+	who, verified, err := formerIdentity(cert, c)
 	if err != nil {
 		return nil, err
+	}
+	// The catalog does not know a CA that a rotation or another restore created after it was saved. Nor can it distinguish a
+	// server that joined later from one that was removed. The holder of a token for the vote role gains nothing by lying.
+	proven := verified && slices.ContainsFunc(servers, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == who.ID })
+	if !proven && len(tok.GetRoles()) > 0 && !slices.Contains(tok.GetRoles(), record.RoleVote) {
+		return nil, fmt.Errorf("%w: the catalog does not know the server or its CA, so the token must allow the vote role", ErrToken)
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCertificateRequest())
 	if err != nil || !pki.SamePublicKey(csr.PublicKey, cert.PublicKey) {
@@ -36,7 +45,7 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 		if s.GetMeta().GetId() != who.ID {
 			continue
 		}
-		if s.GetCertificateSerial() != who.Serial {
+		if verified && s.GetCertificateSerial() != who.Serial || !verified && !record.AwaitsRejoin(s, c) {
 			return nil, &RecordError{
 				Server: s.GetMeta().GetName(),
 				Err: fmt.Errorf("server %s has already rejoined with another certificate, and must be removed before it joins again",
@@ -51,17 +60,25 @@ func previousRecord(req *argonv1.AdmitRequest, c *argonv1.Cluster, servers []*ar
 // ErrNotFormerMember means that a server cannot rejoin, and must join as a new server.
 var ErrNotFormerMember = errors.New("the server was not a member before the recovery or restore")
 
-func verifyFormer(cert *x509.Certificate, c *argonv1.Cluster) (pki.Identity, error) {
+// formerIdentity returns the server that a certificate names. verified is false if the certificate merely claims to be
+// from a CA of this cluster.
+func formerIdentity(cert *x509.Certificate, c *argonv1.Cluster) (_ pki.Identity, verified bool, _ error) {
+	sameCluster := false
 	for _, text := range c.GetFormerCaCertificatesPem() {
 		ca, err := pki.ParseCertificate([]byte(text))
 		if err != nil {
-			return pki.Identity{}, fmt.Errorf("parse the CA certificate from before the restore: %w", err)
+			return pki.Identity{}, false, fmt.Errorf("parse the CA certificate from before the restore: %w", err)
 		}
 		if who, err := pki.VerifyServer(cert, ca); err == nil {
-			return who, nil
+			return who, true, nil
 		}
+		sameCluster = sameCluster || cert.Issuer.CommonName == ca.Subject.CommonName
 	}
-	return pki.Identity{}, fmt.Errorf("%w of cluster %s: empty its directory first, then join it as a new server",
+	who, _ := pki.IdentityOf(cert) // An invalid identity has no kind.
+	if _, err := ulid.ParseStrict(who.ID); err == nil && sameCluster && who.Kind == pki.KindServer {
+		return who, false, nil
+	}
+	return pki.Identity{}, false, fmt.Errorf("%w of cluster %s: check the address, or empty its directory and join it as a new server",
 		ErrNotFormerMember, c.GetName())
 }
 

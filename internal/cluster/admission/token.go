@@ -130,7 +130,7 @@ func grantRoles(s *argonv1.Server, tok *argonv1.Token, asked []argonv1.Role, ret
 		has := record.Roles(s)
 		granted := slices.DeleteFunc(slices.Clone(has), func(r argonv1.Role) bool { return !slices.Contains(allowed, r) })
 		if fixed := len(asked) > 0 || s.GetWitness() || returning; len(granted) == 0 || fixed && len(granted) < len(has) {
-			return fmt.Errorf("%w: it allows only the roles %s: request those with --roles", ErrToken, record.RoleList(allowed))
+			return fmt.Errorf("%w: it allows only the roles %s: request those, or use another token", ErrToken, record.RoleList(allowed))
 		}
 		if len(granted) < len(has) {
 			record.SetRoles(s, granted)

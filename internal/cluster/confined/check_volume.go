@@ -8,7 +8,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
-	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/restore"
 )
 
@@ -25,6 +24,9 @@ const (
 // replicas, attach the volumes that it was given, and act as their primary. It may not add or move
 // replicas, or change a volume's base or settings.
 func (c checker) volume(was, is, next *catalogv1.Volume) error {
+	if was.GetRecovery() != nil && !was.GetRemoving() {
+		return denied("change a volume that %s", record.AwaitsRecovery)
+	}
 	c.ownReplicas(was, is, next)
 	switch a := was.GetAttachment(); {
 	case is.GetEpoch() != was.GetEpoch():
@@ -128,7 +130,7 @@ func primary(was, is, next *catalogv1.Volume) {
 		}
 	}
 	next.DamagedRanges = nil
-	for _, d := range is.GetDamagedRanges()[:min(len(is.GetDamagedRanges()), mirror.MaxDamagedRanges)] {
+	for _, d := range is.GetDamagedRanges()[:min(len(is.GetDamagedRanges()), record.MaxDamagedRanges)] {
 		start, end := min(d.GetStart(), next.SizeBytes), min(d.GetEnd(), next.SizeBytes)
 		next.DamagedRanges = append(next.DamagedRanges, &argonv1.DamagedRange{SnapshotId: d.GetSnapshotId(), Start: start, End: end})
 	}
@@ -136,7 +138,7 @@ func primary(was, is, next *catalogv1.Volume) {
 		next.HistoryId = is.GetHistoryId()
 	}
 	for _, r := range next.GetReplicas() {
-		if to := replica(is, r.GetId()); !record.BeingRemoved(r) && (to.GetState() == inSync || to.GetState() == outOfSync) {
+		if to := record.Replica(is, r.GetId()); !record.BeingRemoved(r) && (to.GetState() == inSync || to.GetState() == outOfSync) {
 			r.State, r.Reason, r.Since, r.Incarnation = to.State, to.Reason, to.Since, to.Incarnation
 			r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = to.EqualBefore, to.CopiedTo, to.CopiedBase, r.Based && to.Based
 		}
@@ -193,10 +195,10 @@ func (c checker) addSnapshot(was, is, next *catalogv1.Volume) {
 // volume has been attached, only its primary may add a replica to the in-sync set.
 func (c checker) ownReplicas(was, is, next *catalogv1.Volume) {
 	next.Replicas = slices.DeleteFunc(next.Replicas, func(r *argonv1.Replica) bool {
-		return r.GetServerId() == c.caller && record.BeingRemoved(r) && replica(is, r.GetId()) == nil
+		return r.GetServerId() == c.caller && record.BeingRemoved(r) && record.Replica(is, r.GetId()) == nil
 	})
 	for _, r := range next.GetReplicas() {
-		to := replica(is, r.GetId())
+		to := record.Replica(is, r.GetId())
 		if to == nil || r.GetServerId() != c.caller {
 			continue
 		}
@@ -212,16 +214,6 @@ func (c checker) ownReplicas(was, is, next *catalogv1.Volume) {
 			r.State, r.Since = to.State, to.Since
 		}
 	}
-}
-
-// replica returns a volume's replica by ID, or nil.
-func replica(v *catalogv1.Volume, id uint32) *argonv1.Replica {
-	for _, r := range v.GetReplicas() {
-		if r.GetId() == id {
-			return r
-		}
-	}
-	return nil
 }
 
 // image validates a server's update to an image record. The server may report on its own copy of

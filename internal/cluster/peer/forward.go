@@ -14,10 +14,12 @@ type Forwarder interface {
 	Apps(serverID string) (argonv1connect.AppServiceClient, error)
 	Volumes(serverID string) (argonv1connect.VolumeServiceClient, error)
 	Servers(serverID string) (argonv1connect.ServerServiceClient, error)
-	Peer(serverID string) (peerv1connect.PeerServiceClient, error)
+	Peer(serverID string) (Server, error)
 }
 
 type (
+	// Server runs the operations that only servers call.
+	Server = peerv1connect.PeerServiceClient
 	// Machines runs machine operations on another server.
 	Machines = argonv1connect.MachineServiceClient
 	// Responses is the stream of responses to a forwarded operation.

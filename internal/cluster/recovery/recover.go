@@ -346,14 +346,12 @@ func (r *Recovery) restoreCatalog(
 	if err := store.StartIncarnation(ctx, c, pki.CAKeySecret, keyPEM, own); err != nil {
 		return err
 	}
-	if err := r.advanceGenerations(ctx, store); err != nil {
-		return err
-	}
-	if err := r.failRestoreJobs(ctx, store); err != nil {
-		return err
-	}
-	if err := r.keepRestoredShares(ctx, store); err != nil {
-		return err
+	for _, step := range []func(context.Context, *catalog.Store) error{
+		r.distrustVolumes, r.cancelResumes, r.cancelDiskRemovals, r.failRestoreJobs, r.keepRestoredShares,
+	} {
+		if err := step(ctx, store); err != nil {
+			return err
+		}
 	}
 	if err := r.releaseUnfenced(ctx, store, own.GetMeta().GetId()); err != nil {
 		return err
@@ -384,9 +382,8 @@ func (r *Recovery) Losses() []string {
 			"backup does not have them. Workloads that had a command or variables are stopped until you set these again")
 	}
 	if slices.ContainsFunc(byName(&r.State.Volumes), func(v *catalogv1.Volume) bool { return len(v.GetReplicas()) > 1 }) {
-		lines = append(lines, "writes that a replica missed after this copy of the catalog was saved: "+
-			"it still counts as in sync, and may overwrite newer replicas. "+
-			`Read "Stale replicas after a restore" in docs/how-to/disaster-recovery.md before you start this server`)
+		lines = append(lines, "writes that only the replicas on other servers have: "+
+			"each volume waits until those servers rejoin, or until you remove them")
 	}
 	lines = append(lines, r.restoreLosses()...)
 	ownID := ""

@@ -48,3 +48,22 @@ func (r *Recovery) releaseUnfenced(ctx context.Context, store *catalog.Store, ow
 	}
 	return nil
 }
+
+// cancelResumes makes the machines boot that were about to resume from a checkpoint. They may have run since, and the
+// checkpoint would roll back their disks. A suspended machine needs no such care: its memory is deleted when it resumes.
+func (r *Recovery) cancelResumes(ctx context.Context, store *catalog.Store) error {
+	for id, saved := range r.State.Machines.All() {
+		resume := saved.GetRun().GetResume()
+		if resume == nil || record.ForSuspend(r.State.Checkpoints.Get(resume.GetCheckpointId())) {
+			continue
+		}
+		_, err := store.Machines.Update(ctx, id, func(m *catalogv1.Machine) error {
+			m.Run.Resume = nil
+			return nil
+		})
+		if err != nil {
+			return fmt.Errorf("cancel the resume of machine %s: %w", saved.GetMeta().GetName(), err)
+		}
+	}
+	return nil
+}

@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/panics"
+	"github.com/argon-cluster/argon/internal/host/tartree"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/share"
@@ -173,7 +174,7 @@ func (r *restorer) extractFiles(ctx context.Context) error {
 	if err != nil || len(lost) == 0 {
 		return err
 	}
-	names, err := archive.Overlapping(blob.Reader(ctx), func(start, end int64) bool {
+	names, err := tartree.Overlapping(blob.Reader(ctx), func(start, end int64) bool {
 		return volume.Overlaps(lost, volume.Range{Start: start, End: end})
 	})
 	for _, name := range names {

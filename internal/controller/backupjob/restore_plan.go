@@ -438,6 +438,7 @@ func matchVolume(mount *argonv1.AppVolume, v *catalogv1.Volume) {
 		mount.Replicas = driver.ReplicasOf(v)
 	}
 	if s := mount.GetStorage(); s != nil {
+		s.Encrypted = s.GetEncrypted() && v.GetStorage().GetEncrypted()
 		if s.Class, s.ServerLabels = v.GetStorage().GetClass(), v.GetStorage().GetServerLabels(); s.GetStore() != "" {
 			s.Store = driver.StoreName(v)
 		}

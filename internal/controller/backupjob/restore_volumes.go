@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -106,10 +107,11 @@ func (r *restorer) planVolume(st *catalog.State, txn *catalog.Txn, saved *catalo
 	if err != nil {
 		return err
 	}
-	settings := saved
-	if current := r.counterparts(st, old)[saved]; current != nil && !driver.Of(current).Local {
-		settings = current
+	settings, current := proto.CloneOf(saved), r.counterparts(st, old)[saved]
+	if current != nil && !driver.Of(current).Local {
+		settings = proto.CloneOf(current)
 	}
+	settings.Storage = driver.EncryptedIf(saved.GetStorage().GetEncrypted() || current.GetStorage().GetEncrypted(), settings.GetStorage())
 	want.Storage, want.Replicas = r.storageFor(st, settings)
 	if blob.GetDataBytes() > 0 {
 		want.Restore = &argonv1.VolumeRestore{
@@ -134,15 +136,24 @@ func (r *restorer) storageFor(st *catalog.State, saved *catalogv1.Volume) (_ *ar
 		r.notef("volume %s cannot be in store %s, and is restored to the mirror", name, store)
 		store = driver.MirrorName
 	}
-	storage := &argonv1.Storage{Store: store}
+	storage := &argonv1.Storage{Store: store, Encrypted: saved.GetStorage().GetEncrypted()}
+	if storage.GetEncrypted() && r.options.GetStore() != "" { // Only the choice of a store can waive encryption.
+		target := &catalogv1.Volume{Meta: saved.GetMeta(), DesiredReplicas: 1}
+		target.Store, target.StoreName = driver.Engine(store)
+		if volumes.SetStorage(st, target, driver.Constraints(storage)) != nil {
+			r.notef("volume %s no longer requires encryption, which store %s does not offer", name, store)
+			storage.Encrypted = false
+		}
+	}
 	if store != driver.MirrorName {
 		return storage, r.options.GetReplicas()
 	}
 	replicas = cmp.Or(r.options.GetReplicas(), driver.ReplicasOf(saved), resource.DefaultReplicas)
-	if err := volumes.SetStorage(st, &catalogv1.Volume{Meta: saved.GetMeta(), DesiredReplicas: replicas}, saved.GetStorage()); err != nil {
+	constraints := &argonv1.Storage{Class: saved.GetStorage().GetClass(), ServerLabels: saved.GetStorage().GetServerLabels()}
+	if err := volumes.SetStorage(st, &catalogv1.Volume{Meta: saved.GetMeta(), DesiredReplicas: replicas}, constraints); err != nil {
 		r.notef("dropped the placement constraints: %v", err)
 	} else {
-		storage.Class, storage.ServerLabels = saved.GetStorage().GetClass(), saved.GetStorage().GetServerLabels()
+		proto.Merge(storage, constraints)
 	}
 	return storage, replicas
 }

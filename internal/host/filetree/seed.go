@@ -106,6 +106,30 @@ func (v Volume) createSubPath() (*os.Root, error) {
 	return v.openRoot()
 }
 
+// SeedWith fills an empty directory all or nothing, and reports whether it was empty. create must durably create the
+// tree at the given path. Calls for one directory must not overlap.
+func SeedWith(dir string, create func(path string) error) (seeded bool, _ error) {
+	to, err := os.OpenRoot(dir)
+	if err != nil {
+		return false, err
+	}
+	defer to.Close()
+	if needed, err := needsSeed(to); err != nil || !needed {
+		return false, err
+	}
+	if !exists(to, completeDir) {
+		if err := stageWith(to, func() error { return create(path.Join(dir, partialDir)) }); err != nil {
+			return false, err
+		}
+	}
+	from, err := to.OpenRoot(completeDir)
+	if err != nil {
+		return false, err
+	}
+	defer from.Close()
+	return true, copier{from: from, to: to}.publish()
+}
+
 // needsSeed reports whether a directory is empty, or holds a copy that is not yet in place.
 func needsSeed(dir *os.Root) (bool, error) {
 	names, err := Names(dir, ".", 5) // more than the names that are ignored
@@ -160,25 +184,33 @@ func (c copier) seedLocked(lock *os.File) error {
 		return fmt.Errorf("lock %s: %w", lockFile, lockErr)
 	}
 	if !exists(c.to, completeDir) {
-		if err := c.stage(lock); err != nil {
-			return errors.Join(err, c.to.RemoveAll(partialDir))
+		if err := stageWith(c.to, func() error { return c.copyDurably(lock) }); err != nil {
+			return err
 		}
 	}
 	return c.publish()
 }
 
-// stage makes a durable copy of the tree in completeDir. file is any file on the same file system.
-func (c copier) stage(file *os.File) error {
-	if err := errors.Join(c.to.RemoveAll(partialDir), c.to.Mkdir(partialDir, 0o700)); err != nil {
+// stageWith lets fill write to an empty partialDir, and then commits the result.
+func stageWith(dir *os.Root, fill func() error) error {
+	if err := errors.Join(dir.RemoveAll(partialDir), dir.Mkdir(partialDir, 0o700)); err != nil {
 		return err
 	}
+	if err := fill(); err != nil {
+		return errors.Join(err, dir.RemoveAll(partialDir))
+	}
+	return dir.Rename(partialDir, completeDir)
+}
+
+// copyDurably copies the tree to partialDir. file is any file on the same file system.
+func (c copier) copyDurably(file *os.File) error {
 	if err := c.copyEntries(".", partialDir); err != nil {
 		return err
 	}
 	if err := unix.Syncfs(int(file.Fd())); err != nil {
 		return fmt.Errorf("sync: %w", err)
 	}
-	return c.to.Rename(partialDir, completeDir)
+	return nil
 }
 
 // publish moves the entries of completeDir into place. It never replaces an existing entry.

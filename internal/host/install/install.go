@@ -65,8 +65,11 @@ var (
 		{"mkfs.xfs", "xfsprogs"},
 		{"ganesha.nfsd", ganeshaPackage},
 	}
-	// optionalDependencies provide a TPM, disk health, and the restore of files from file systems that only GRUB reads.
-	optionalDependencies = []Dependency{{"swtpm", "swtpm"}, {"smartctl", "smartmontools"}, {"grub-fstest", "grub-common"}}
+	// optionalDependencies provide a TPM, disk health, the restore of files from file systems that only GRUB reads,
+	// and encrypted disks.
+	optionalDependencies = []Dependency{
+		{"swtpm", "swtpm"}, {"smartctl", "smartmontools"}, {"grub-fstest", "grub-common"}, cryptsetupDependency,
+	}
 	// uefiDependencies is for x86-64 hosts. Machines of other architectures cannot boot without their firmware.
 	uefiDependencies       = []Dependency{{"/usr/share/OVMF/OVMF_CODE*.fd", "ovmf"}}
 	cephClientDependencies = []Dependency{
@@ -88,7 +91,7 @@ type Options struct {
 	// Witness indicates that the server runs no machines or apps, and so needs neither QEMU nor
 	// runc.
 	Witness bool
-	// Minimal omits the packages for UEFI, TPM, disk health and file restore.
+	// Minimal omits the packages for UEFI, TPM, disk health, disk encryption and file restore.
 	Minimal bool
 	// CephClient adds the packages for volumes and shares in Ceph, and CephServer adds Ceph's daemons.
 	CephClient, CephServer bool
@@ -97,6 +100,8 @@ type Options struct {
 	Emulators []Dependency
 	// Xen makes the host boot as a Xen dom0.
 	Xen bool
+	// Encryption, if not nil, puts the data directory on an encrypted device.
+	Encryption *Encryption
 	// Completion is the bash completion script.
 	Completion string
 	// Progress is called with a one-line message for each step.
@@ -130,6 +135,11 @@ func Run(ctx context.Context, o Options) (started bool, err error) {
 	if o.Xen {
 		if err := o.prepareXen(ctx); err != nil {
 			return false, fmt.Errorf("install: set up Xen: %w", err)
+		}
+	}
+	if o.Encryption != nil {
+		if err := o.encrypt(ctx); err != nil {
+			return false, fmt.Errorf("install: encrypt the data directory: %w", err)
 		}
 	}
 	changed, err := o.putFiles(ctx)
@@ -168,6 +178,9 @@ func (o Options) dependencies() (required, optional []Dependency) {
 	}
 	if o.Xen {
 		required = slices.Concat(required, xenDependencies)
+	}
+	if o.Encryption != nil {
+		required = slices.Concat(required, encryptionDependencies)
 	}
 	if o.CephClient {
 		required = slices.Concat(required, cephClientDependencies)

@@ -71,7 +71,7 @@ func TestRunIsIdempotent(t *testing.T) {
 
 func TestRunInstallsMissingPackages(t *testing.T) {
 	const apt, enable = "apt-get update\napt-get install --yes --no-install-recommends ", "systemctl enable argon\n"
-	packages := "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs ovmf swtpm smartmontools grub-common"
+	packages := "qemu-system-x86 runc catatonit e2fsprogs xfsprogs nfs-ganesha-vfs ovmf swtpm smartmontools grub-common cryptsetup-bin"
 	if runtime.GOARCH != "amd64" {
 		packages = strings.Replace(packages, " ovmf", "", 1)
 	}

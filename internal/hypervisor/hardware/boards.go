@@ -88,7 +88,8 @@ var boards = []Board{
 		Architecture: argonv1.Architecture_ARCHITECTURE_S390X, Capability: argonv1.Capability_CAPABILITY_QEMU_S390X,
 		Emulator: "qemu-system-s390x", Packages: []string{"qemu-system-s390x"},
 		Machine: "s390-ccw-virtio", Firmware: "s390-ccw", Transport: CCW, Console: "ttysclp0", MaxCPUs: 248,
-		Migratable: true, Hotplug: true,
+		// The board is not migratable, because QEMU 7.2 does not save the pending interrupts of its emulated FLIC.
+		Hotplug: true,
 	},
 	{
 		Architecture: argonv1.Architecture_ARCHITECTURE_RISCV64, Capability: argonv1.Capability_CAPABILITY_QEMU_RISCV64,
@@ -189,6 +190,8 @@ func pcSetting(s *argonv1.MachineSpec) string {
 		return "vCPU or memory hot-plug"
 	case s.GetHugePageBytes() != 0 || len(s.GetDevicePools()) > 0:
 		return "huge pages or host devices"
+	case s.GetSystemUuid() != "":
+		return "a system UUID"
 	case s.GetContainer() != nil:
 		return "disks that are built from container images"
 	}

@@ -34,3 +34,10 @@ func TestQueuesAndConnections(t *testing.T) {
 		}
 	}
 }
+
+func TestSystemUUIDNeedsQEMU(t *testing.T) {
+	s := &argonv1.MachineSpec{SystemUuid: "8c5f7c1e-3b52-4d0a-9f11-0123456789ab"}
+	if PlatformOf(s).Allows(argonv1.Acceleration_ACCELERATION_XEN) {
+		t.Error("the machine may be placed on Xen, which would ignore its UUID")
+	}
+}

@@ -2,7 +2,6 @@ package hardware
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -65,9 +64,6 @@ func XenObstacle(s *argonv1.MachineSpec) string {
 func CheckPlatform(s *argonv1.MachineSpec) error {
 	if obstacle := XenObstacle(s); obstacle != "" && WantsXen(s.GetModel()) {
 		return fmt.Errorf("machines on Xen do not support %s", obstacle)
-	}
-	if s.GetSystemUuid() != "" && !IsQEMUPC(s.GetModel()) {
-		return errors.New("only x86-64 machines in QEMU support a system UUID")
 	}
 	return BoardOf(s.GetModel().GetArchitecture()).check(s)
 }

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // ProjectKind returns the rules of projects.
@@ -35,6 +37,16 @@ func planProject(ctx context.Context, w standard.Write, old, p *catalogv1.Projec
 	if err := checkSharedNetworks(w.State, old, p); err != nil {
 		return err
 	}
+	if spec.GetRequireEncryption() && !old.GetSpec().GetRequireEncryption() {
+		own := w.State.In(keyOf(p))
+		if err := checkAllEncrypted(own, p); err != nil {
+			return err
+		}
+		w.Txn.RequireNoNew(own, catalog.KindVolume).RequireNoNew(own, catalog.KindApp).Serialize(own.Revision)
+		if !hasEncryptedDisk(w.State) {
+			w.Warnf("the cluster has no encrypted disk, so project %s cannot have volumes yet", p.GetMeta().GetName())
+		}
+	}
 	if old != nil || w.Restoring || !record.HasCapability(w.State.Servers.Get(w.Env.ServerID), record.CapNetworks) {
 		return nil
 	}
@@ -42,6 +54,27 @@ func planProject(ctx context.Context, w standard.Write, old, p *catalogv1.Projec
 		w.Warnf("project %s has no default network: %v", keyOf(p), err)
 	}
 	return nil
+}
+
+func hasEncryptedDisk(st *catalog.State) bool {
+	for s := range st.Servers.Values() {
+		if record.AnyDisk(s, (*argonv1.Disk).GetEncrypted) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(slices.Collect(st.Stores.Values()), driver.StoreEncrypted)
+}
+
+// checkAllEncrypted returns the first reason why the selected project cannot start to require encryption.
+func checkAllEncrypted(st *catalog.State, p *catalogv1.Project) error {
+	err := resource.CheckEncryptionSupported(st)
+	for v := range st.Volumes.InProject() {
+		err = cmp.Or(err, resource.CheckEncrypted(st, p, v))
+	}
+	for app := range st.Apps.InProject() {
+		err = cmp.Or(err, resource.CheckEncrypted(st, p, app))
+	}
+	return err
 }
 
 func checkSharedNetworks(st *catalog.State, old, p *catalogv1.Project) error {

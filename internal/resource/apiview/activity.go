@@ -136,6 +136,9 @@ func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 		}
 		lines = append(lines, line)
 	}
+	if len(record.DamagedRanges(v)) > 0 && !v.GetRemoving() {
+		lines = append(lines, "flattening stops at damaged data: "+driver.DamageAdvice(v).GetText())
+	}
 	return lines
 }
 

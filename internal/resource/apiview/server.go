@@ -77,7 +77,7 @@ func diskViews(st *catalog.State, s *argonv1.Server) (views []*argonv1.DiskView)
 		}
 		view.Replicas++
 		others := slices.DeleteFunc(record.InSyncSet(v), func(o *argonv1.Replica) bool {
-			return o == r || !placement.Alive(st, o.GetServerId()) || record.OnBadDisk(st.Servers.Get(o.GetServerId()), o)
+			return o == r || !placement.Alive(st, o.GetServerId()) || record.Unreadable(st.Servers.Get(o.GetServerId()), o)
 		})
 		switch {
 		case !record.InSync(r):
@@ -212,7 +212,7 @@ func replicaWaits(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) *a
 // RemovalRisks lists the consequences of forcibly removing a server.
 func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	id := s.GetMeta().GetId()
-	var costs, moved, lost, fewer []string
+	var costs, moved, lost, unknown, fewer []string
 	local := map[string]bool{}
 	for v := range st.VolumesOn(id) {
 		if driver.Home(v) != id {
@@ -232,9 +232,12 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 		if v.GetRemoving() || !slices.Contains(record.ReplicaServers(v), id) {
 			continue
 		}
-		if HasOnlyInSyncReplica(st, v, id) {
+		switch {
+		case v.GetRecovery() != nil:
+			unknown = append(unknown, record.QualifiedName(v))
+		case HasOnlyInSyncReplica(st, v, id):
 			lost = append(lost, record.QualifiedName(v))
-		} else {
+		default:
 			fewer = append(fewer, record.QualifiedName(v))
 		}
 	}
@@ -243,6 +246,9 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 	}
 	if len(lost) > 0 {
 		costs = append(costs, "permanently lost, because no other replica is in sync: "+describe.Names("volume", lost))
+	}
+	if len(unknown) > 0 {
+		costs = append(costs, "can lose data, because the server may have the newest replica: "+describe.Names("volume", unknown))
 	}
 	if images := SoleImageCopies(st, id); len(images) > 0 {
 		costs = append(costs, "permanently lost, because no other server has a copy: "+describe.Names("image", images))

@@ -42,6 +42,10 @@ func TestActivity(t *testing.T) {
 	if got := activity(st, v); !slices.Equal(got, want) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
+	v.DamagedRanges = []*argonv1.DamagedRange{{End: 4096}}
+	if got := strings.Join(activity(st, v), "\n"); !strings.Contains(got, "flattening stops at damaged data: bytes 0-4095") {
+		t.Errorf("the activity does not explain the wait:\n%s", got)
+	}
 	st.Images.Get("I").SizeBytes = 4 << 30
 	v.Replicas[0].State = creating
 	for _, c := range []struct {

@@ -48,6 +48,7 @@ func TestVolumeHealth(t *testing.T) {
 	}{
 		"healthy":                   {[]string{"a", "b"}, &catalogv1.Volume{Replicas: replicas{replica("a", resourcetest.InSync), replica("b", resourcetest.InSync)}}, healthy, ""},
 		"creating":                  {[]string{"a", "b"}, &catalogv1.Volume{Replicas: replicas{replica("a", creating)}}, beingCreated, "created on a"},
+		"files missing":             {[]string{"a"}, &catalogv1.Volume{Replicas: replicas{{ServerId: "a", State: resourcetest.InSync, Reason: record.ReasonMissing}}}, unavailable, "on a are missing"},
 		"nowhere":                   {[]string{"a"}, &catalogv1.Volume{}, beingCreated, "add servers"},
 		"local without a replica":   {[]string{"a"}, &catalogv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL}, unavailable, "[REMOVE_LOST volume"},
 		"local on a removed server": {[]string{"a"}, &catalogv1.Volume{Store: argonv1.VolumeStore_VOLUME_STORE_LOCAL, Replicas: replicas{replica("x", resourcetest.InSync)}}, unavailable, "[REMOVE_LOST volume"},

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -51,7 +52,7 @@ func Hints(warnings []Warning) (hints []*argonv1.Hint) {
 // Warnings lists the conditions, in all projects, that would keep the cluster from surviving the loss
 // of any one server.
 func Warnings(st *catalog.State) []Warning {
-	w := slices.Concat(damagedWarnings(st), faultWarnings(st), haWarnings(st))
+	w := slices.Concat(damagedWarnings(st), faultWarnings(st), haWarnings(st), orphanWarnings(st))
 	servers := resource.SortByName(st.Servers.Values())
 	for _, s := range servers {
 		w = append(w, diskWarnings(st, s)...)
@@ -63,7 +64,7 @@ func Warnings(st *catalog.State) []Warning {
 	}
 	hosts := kvmHosts(servers)
 	w = slices.Concat(w, Keyed("cpu-level", processorWarnings(st, hosts)...), defenseWarnings(st, hosts))
-	w = slices.Concat(w, downWarnings(st, servers), redundancyWarnings(servers))
+	w = slices.Concat(w, downWarnings(st, servers), rejoinWarnings(st, servers), redundancyWarnings(servers))
 	for _, v := range resource.SortByName(st.Volumes.Values()) {
 		w = append(w, withProject(v, volumeWarnings(st, v))...)
 	}
@@ -113,6 +114,21 @@ func downWarnings(st *catalog.State, servers []*argonv1.Server) []Warning {
 	return []Warning{{Hint: down(names...), Parts: parts}}
 }
 
+// rejoinWarnings returns one warning for all servers that a restart alone cannot bring back after a disaster recovery.
+func rejoinWarnings(st *catalog.State, servers []*argonv1.Server) []Warning {
+	var names []string
+	for _, s := range servers {
+		if record.AwaitsRejoin(s, st.Cluster) {
+			names = append(names, s.GetMeta().GetName())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return Keyed("rejoin", record.Hintf("server %s must rejoin the recovered cluster before it can start",
+		strings.Join(names, ", ")))
+}
+
 func redundancyWarnings(servers []*argonv1.Server) (w []Warning) {
 	var voters []string
 	hosts := 0
@@ -158,6 +174,23 @@ func volumeWarnings(st *catalog.State, v *catalogv1.Volume) (w []Warning) {
 		w = append(w, About("volume-storage", v, h))
 	}
 	return w
+}
+
+// orphanWarnings returns one warning for all volumes that live servers store without a record.
+func orphanWarnings(st *catalog.State) []Warning {
+	orphans := map[string]bool{}
+	for id := range st.Leases.All() {
+		for _, r := range st.Usage.Get(id).GetReplicas() {
+			if r.GetOrphaned() && !st.Volumes.Has(r.GetVolumeId()) {
+				orphans[r.GetVolumeId()] = true
+			}
+		}
+	}
+	if len(orphans) == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("servers store %s that the catalog does not know", english.Plural(len(orphans), "volume", ""))
+	return Keyed("orphaned-volumes", record.Hint(text, resource.Remedy(argonv1.RemedyAction_REMEDY_ACTION_ADOPT, "volume", "")))
 }
 
 func workloadWarnings(st *catalog.State, m *catalogv1.Machine) (w []Warning) {

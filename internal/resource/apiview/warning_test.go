@@ -8,6 +8,8 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
 func TestPausedUpdateIsAWarning(t *testing.T) {
@@ -15,5 +17,14 @@ func TestPausedUpdateIsAWarning(t *testing.T) {
 	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "db"}, UpdatePaused: true, Problem: "update paused"})
 	if got := fmt.Sprint(Warnings(st)); !strings.Contains(got, "app db: update paused") {
 		t.Errorf("the warnings %s omit the app", got)
+	}
+}
+
+func TestServerOfFormerCAMustRejoin(t *testing.T) {
+	st := resourcetest.NewState("a")
+	st.Cluster = &argonv1.Cluster{FormerCaCertificatesPem: []string{"former"}}
+	st.Servers.Get("c").IssuingCa = record.CAID("former")
+	if got := fmt.Sprint(Warnings(st)); !strings.Contains(got, "server c must rejoin") {
+		t.Errorf("the warnings %s do not ask only server c to rejoin", got)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/app/container/filetool"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -92,6 +93,9 @@ func resolveAppImage(st *catalog.State, app *catalogv1.App) error {
 		return nil
 	}
 	if c.GetImageId() == "" {
+		if filetool.IsIdle(c.GetCommand()) {
+			return nil
+		}
 		return resource.Invalidf("%s: an image is required", is)
 	}
 	i, _ := st.Resolve(catalog.KindImage, c.GetImageId()).(*catalogv1.Image)
@@ -170,7 +174,7 @@ func resolveAppNetworks(st *catalog.State, app *catalogv1.App) error {
 	if c.GetContainer().GetBus() {
 		return nil // the bus is reached through its socket
 	}
-	if len(c.GetNetworks()) == 0 {
+	if len(c.GetNetworks()) == 0 && !filetool.IsIdle(c.GetContainer().GetCommand()) {
 		c.Networks = networks.DefaultInterfaces(st, 1)
 	}
 	err := cmp.Or(networks.CheckNetworks(name, c.GetNetworks()), machines.CheckPorts(name, c.GetPorts()),
@@ -220,7 +224,7 @@ func checkAppVolumes(_ *catalog.State, app *catalogv1.App) error {
 func checkVolumesAvailable(st *catalog.State, app *catalogv1.App) error {
 	is := resourceOf(app)
 	for _, v := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
-		if err := checkNotReserved(st, app, appplan.VolumeName(v, 1)); err != nil {
+		if err := cmp.Or(checkNotReserved(st, app, appplan.VolumeName(v, 1)), volumes.CheckMountEncrypted(st, v)); err != nil {
 			return err
 		}
 		if old, ok := resource.ByName(&st.Volumes, appplan.VolumeName(v, 1)); ok {

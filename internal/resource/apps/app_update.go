@@ -63,7 +63,7 @@ func checkVolumeChange(st *catalog.State, v *catalogv1.Volume, old, want *argonv
 	case proto.Size(want.GetStorage()) > 0 && !proto.Equal(want.GetStorage(), old.GetStorage()) && !driver.Satisfies(v, want.GetStorage()):
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s already exists, and an app update cannot change its storage: "+
-				"change its store, class or server labels on the volume first", is).
+				"change its store, class, encryption or server labels on the volume first", is).
 			Suggest(resource.Remedy(resource.ActionUpdate, "volume", ""))
 	case size == 0 || size == old.GetSizeBytes():
 		return nil

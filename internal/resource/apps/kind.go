@@ -28,8 +28,9 @@ func Kind() standard.Kind {
 		return cmp.Or(checkNotShare(old), checkNotServerMount(old), checkNotFileServer(app.GetMeta().GetName(), app.GetSpec()))
 	}
 	rules.Derive = func(_ *catalog.State, app *catalogv1.App) proto.Message { return Spec(app) }
-	rules.Default = func(_ context.Context, _ *catalog.State, app *catalogv1.App) error {
+	rules.Default = func(_ context.Context, st *catalog.State, app *catalogv1.App) error {
 		defaultInstances(app.GetSpec(), 1)
+		mountImageVolumes(st, app)
 		return nil
 	}
 	rules.Expand = expandRunState
@@ -101,7 +102,7 @@ func expand(_ context.Context, w standard.Write, old, app *catalogv1.App) (err e
 		err = PlanUpdate(w, old, app)
 	}
 	warnOfReplicas(w, old, app)
-	w.Report.Warnings = append(w.Report.Warnings, imageWarnings(w.State, app)...)
+	w.Report.Warnings = append(w.Report.Warnings, imageWarnings(w.State, old, app)...)
 	return err
 }
 

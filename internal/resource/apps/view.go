@@ -29,8 +29,10 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 		schema.RewriteReferences(r, st.TargetName)
 	}
 	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), app.GetProblem(), crashLoop(st, app))
-	v.Status.Image = cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(bus)")
-	if record.IsShare(app) {
+	v.Status.Image = cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(none)")
+	if app.GetSpec().GetTemplate().GetContainer().GetBus() {
+		v.Status.Image = "(bus)"
+	} else if record.IsShare(app) {
 		v.Status.Image, v.Meta.ManagedBy = "(share)", "share "+app.GetMeta().GetName()
 	} else if record.ServerMount(app.GetSpec().GetTemplate()) != nil {
 		v.Status.Image, v.Meta.ManagedBy = "(mount)", "a server's mount of a share"

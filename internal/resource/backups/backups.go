@@ -161,10 +161,8 @@ func (s Service) latest(ctx context.Context, st *catalog.State, req backupReques
 		err = resource.Invalidf("several clusters have backups of %s: specify a backup's ID", req.GetName())
 	}
 	for _, l := range listings {
-		if found.Backup != nil && len(l.unreadable) > 0 && slices.Max(l.unreadable) > found.GetId() { // IDs sort by time.
-			err = resource.Errorf(resource.ReasonDamaged,
-				"a backup with a damaged manifest may be the latest of %s: specify an ID, such as %s",
-				req.GetName(), found.GetId())
+		if doubt := retention.CheckLatest(found.Backup, l.unreadable); doubt != nil {
+			err = resource.Errorf(resource.ReasonDamaged, "%w", doubt)
 		}
 	}
 	return found, err

@@ -2,6 +2,7 @@ package backups
 
 import (
 	"context"
+	"errors"
 	"io"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -26,8 +27,8 @@ type rangeRequest interface {
 	GetLength() uint64
 }
 
-func checkRange(req rangeRequest, limit uint64) (off, length int64, err error) {
-	if req.GetOffset()%repo.ChunkSize != 0 || req.GetOffset() > volume.MaxSize || req.GetLength() == 0 || req.GetLength() > limit {
+func checkRange(req rangeRequest, alignment, limit uint64) (off, length int64, err error) {
+	if req.GetOffset()%alignment != 0 || req.GetOffset() > volume.MaxSize || req.GetLength() == 0 || req.GetLength() > limit {
 		return 0, 0, resource.Invalidf("invalid range of %d bytes at offset %d", req.GetLength(), req.GetOffset())
 	}
 	return int64(req.GetOffset()), int64(req.GetLength()), nil
@@ -35,7 +36,7 @@ func checkRange(req rangeRequest, limit uint64) (off, length int64, err error) {
 
 // MapSnapshot reports which chunks of a local replica's snapshot have data or have changed.
 func (s Data) MapSnapshot(_ context.Context, req *peerv1.MapSnapshotRequest) (*peerv1.MapSnapshotResponse, error) {
-	off, length, err := checkRange(req, MapWindow)
+	off, length, err := checkRange(req, repo.ChunkSize, MapWindow)
 	if err != nil {
 		return nil, err
 	}
@@ -48,9 +49,9 @@ func (s Data) MapSnapshot(_ context.Context, req *peerv1.MapSnapshotRequest) (*p
 	return &peerv1.MapSnapshotResponse{Bitmap: bits}, view.Changed(req.GetSince(), off, length, repo.ChunkSize, bits)
 }
 
-// ReadSnapshot reads one chunk of a local replica's snapshot.
+// ReadSnapshot reads up to one chunk of a local replica's snapshot.
 func (s Data) ReadSnapshot(_ context.Context, req *peerv1.ReadSnapshotRequest) (*peerv1.ReadSnapshotResponse, error) {
-	off, length, err := checkRange(req, repo.ChunkSize)
+	off, length, err := checkRange(req, volume.SectorSize, repo.ChunkSize)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +61,10 @@ func (s Data) ReadSnapshot(_ context.Context, req *peerv1.ReadSnapshotRequest) (
 	}
 	defer view.Close()
 	data := make([]byte, length)
-	return &peerv1.ReadSnapshotResponse{Data: data}, view.ReadAt(data, off)
+	if err = view.ReadAt(data, off); errors.Is(err, volume.ErrDamaged) {
+		err = resource.Errorf(resource.ReasonDamaged, "%w", err)
+	}
+	return &peerv1.ReadSnapshotResponse{Data: data}, err
 }
 
 // withSource calls use with the blob from which a volume is being restored.
@@ -83,7 +87,7 @@ func (s Data) withSource(ctx context.Context, v *catalogv1.Volume, use func(cont
 
 // MapRestore reports which chunks of a volume's backup have data.
 func (s Data) MapRestore(ctx context.Context, req *peerv1.MapRestoreRequest) (*peerv1.MapRestoreResponse, error) {
-	off, length, err := checkRange(req, MapWindow)
+	off, length, err := checkRange(req, repo.ChunkSize, MapWindow)
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +177,6 @@ func (damageError) Is(target error) bool { return target == volume.ErrDamaged }
 // DataSource reads the data of backups and restores on this server or through another one.
 type DataSource interface {
 	MapSnapshot(ctx context.Context, req *peerv1.MapSnapshotRequest) (*peerv1.MapSnapshotResponse, error)
-	ReadSnapshot(ctx context.Context, req *peerv1.ReadSnapshotRequest) (*peerv1.ReadSnapshotResponse, error)
 	MapRestore(ctx context.Context, req *peerv1.MapRestoreRequest) (*peerv1.MapRestoreResponse, error)
 	ReadRestore(ctx context.Context, req *peerv1.ReadRestoreRequest) (*peerv1.ReadRestoreResponse, error)
 }

@@ -103,7 +103,7 @@ func (t *tolerance) addVolume(v *catalogv1.Volume) {
 	}
 	var servers []string
 	for _, r := range record.InSyncSet(v) {
-		if !record.OnBadDisk(t.st.Servers.Get(r.GetServerId()), r) {
+		if !record.Unreadable(t.st.Servers.Get(r.GetServerId()), r) {
 			servers = append(servers, r.GetServerId())
 		}
 	}

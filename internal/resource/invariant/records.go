@@ -117,6 +117,10 @@ func checkVolume(s subject, v *catalogv1.Volume) {
 		return
 	}
 	s.validate(volumes.CheckStored(v))
+	if project := s.st.ProjectByKey(v.GetMeta().GetProject()); project.GetSpec().GetRequireEncryption() && !v.GetStorage().GetEncrypted() {
+		s.validate(errors.New("its project requires encryption"))
+	}
+	s.pending("recovery", v.GetRecovery() != nil)
 	s.pending("import", v.GetTemporaryFor() != nil)
 	s.pending("restore", v.GetRestore() != nil || v.GetBackupJobId() != "")
 	s.pending("rollback", v.GetRollbackTo() != 0)

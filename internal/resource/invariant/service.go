@@ -2,15 +2,13 @@ package invariant
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/host/backoff"
-	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -21,9 +19,8 @@ const (
 	maxGrace        = 10 * time.Minute
 	recheckInterval = time.Second
 	maxFindings     = 1000
-	// hostTimeout limits the wait for one server, and hostConcurrency the number of concurrent calls.
-	hostTimeout     = 2 * time.Second
-	hostConcurrency = 32
+	// hostTimeout limits the wait for one server.
+	hostTimeout = 2 * time.Second
 )
 
 // Service implements the operations that check a cluster.
@@ -86,38 +83,11 @@ func (s Service) check(ctx context.Context) ([]*argonv1.Finding, error) {
 // hosts returns the resources of the live servers that respond in time.
 func (s Service) hosts(ctx context.Context) map[string][]*peerv1.HostResource {
 	hosts := map[string][]*peerv1.HostResource{}
-	var mu sync.Mutex
-	calls := panics.NewGroup()
-	calls.SetLimit(hostConcurrency)
-	for id := range s.Env.View.State().Leases.All() {
-		calls.Go(func() error {
-			res, err := s.resourcesOf(ctx, id)
-			if err != nil {
-				return fmt.Errorf("server %s: %w", id, err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			hosts[id] = res.GetResources()
-			return nil
-		})
-	}
-	if err := calls.Wait(); err != nil {
-		s.Env.Log.Debug("failed to list a server's resources", "err", err)
+	responses := resource.AskServers(ctx, s.Env, hostTimeout, s.GetHostResources, peer.Server.GetHostResources)
+	for id, res := range responses {
+		hosts[id] = res.GetResources()
 	}
 	return hosts
-}
-
-func (s Service) resourcesOf(ctx context.Context, serverID string) (*peerv1.GetHostResourcesResponse, error) {
-	ctx, cancel := s.Env.View.WithTimeout(ctx, hostTimeout)
-	defer cancel()
-	if serverID == s.Env.ServerID {
-		return s.GetHostResources(ctx, nil)
-	}
-	peer, err := s.Env.Peers.Peer(serverID)
-	if err != nil {
-		return nil, err
-	}
-	return peer.GetHostResources(ctx, &peerv1.GetHostResourcesRequest{})
 }
 
 // GetHostResources lists the resources that this server holds for workloads and volumes.

@@ -25,6 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -359,6 +360,10 @@ func usableCheckpoint(st *catalog.State, name string) (*catalogv1.Checkpoint, er
 
 // checkCanResume returns an error if no server can currently resume the machine.
 func checkCanResume(st *catalog.State, m *catalogv1.Machine) error {
+	memory := st.Volumes.Get(st.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId()).GetMemoryVolumeId())
+	if memory.GetRecovery() != nil {
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s", subject(m), driver.For(memory).StartBlocker(st, memory))
+	}
 	if _, err := workload.Place(placement.NewLedger(st), m); err != nil {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(m), err)
 	}

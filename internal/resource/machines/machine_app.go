@@ -56,12 +56,15 @@ func planMachineApp(w standard.Write, m *catalogv1.Machine, want *argonv1.Machin
 
 // attachOrCreate attaches a volume for a machine's app, and creates it if it does not exist.
 func attachOrCreate(w standard.Write, m *catalogv1.Machine, v *argonv1.AppVolume, storage *argonv1.Storage) error {
+	if err := volumes.CheckMountEncrypted(w.State, v); err != nil {
+		return err
+	}
 	if existing, ok := resource.ByName(&w.State.Volumes, v.GetName()); ok {
 		return attach(w, m, existing)
 	}
 	want := volumes.CreateOptions{
 		Name: v.GetName(), Size: cmp.Or(v.GetSizeBytes(), appplan.NewVolumeBytes), Replicas: v.GetReplicas(),
-		Storage: cmp.Or(v.GetStorage(), storage),
+		Storage: driver.EncryptedIf(storage.GetEncrypted(), cmp.Or(v.GetStorage(), storage)),
 	}
 	if v.GetLocal() {
 		want.Store, want.Storage = driver.DefaultLocal, driver.Constraints(want.Storage)

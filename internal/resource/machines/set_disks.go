@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -231,9 +232,16 @@ func attach(w standard.Write, m *catalogv1.Machine, v *catalogv1.Volume) error {
 	return nil
 }
 
+// createDisks attaches new volumes. They require encryption if one of the machine's disks does.
 func createDisks(w standard.Write, m *catalogv1.Machine, disks []*argonv1.NewDisk) error {
+	if len(disks) == 0 {
+		return nil
+	}
+	next, _ := w.Txn.Preview(w.State)
+	encrypted := workload.StorageOf(next, m).GetEncrypted()
 	for _, d := range disks {
-		if err := createDisk(w, m, volumes.CreateOptions{Name: d.GetName(), Size: d.GetSizeBytes(), Storage: d.GetStorage()}); err != nil {
+		want := volumes.CreateOptions{Name: d.GetName(), Size: d.GetSizeBytes(), Storage: driver.EncryptedIf(encrypted, d.GetStorage())}
+		if err := createDisk(w, m, want); err != nil {
 			return err
 		}
 	}

@@ -117,7 +117,7 @@ func planNetwork(_ context.Context, w standard.Write, old, n *catalogv1.Network)
 	// A server without network support would run machines without their networks. A server that is down may return.
 	for _, s := range resource.SortedRecords(&st.Servers) {
 		if !record.HasCapability(s, record.CapNetworks) {
-			const advice = "run the server as root and check its log, or remove the server if it is permanently lost"
+			const advice = "run it as root and not on a loopback address, check its log, or remove the server if it is permanently lost"
 			return resource.Errorf(resource.ReasonUnsuitable, "%s: server %s has not reported support for networks: %s",
 				networkObject(n), s.GetMeta().GetName(), advice)
 		}

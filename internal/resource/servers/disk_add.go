@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/stores"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -39,8 +40,8 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 		return nil, err
 	}
 	switch {
-	case req.GetAttachOnly() && !resource.IsForwarded(ctx):
-		return nil, resource.Invalidf("attach_only is reserved for calls between servers")
+	case (req.GetAttachOnly() || req.GetKeyId() != "") && !resource.IsForwarded(ctx):
+		return nil, resource.Invalidf("attach_only and key_id are reserved for calls between servers")
 	case req.GetStore() != "":
 		return stores.Service{Env: s.Env}.AddDisk(ctx, req)
 	case !req.GetAttachOnly():
@@ -53,12 +54,11 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 // The disk belongs to the given remote server, or to this server if remote is nil.
 func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	serverID := cmp.Or(remote.GetMeta().GetId(), env.ServerID)
-	step := &argonv1.AddDiskRequest{Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), AttachOnly: true, DryRun: true}
-	disk, err := attachDisk(ctx, env, remote, step)
+	st, err := env.CurrentState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	st, err := env.CurrentState(ctx)
+	step, disk, err := inspectDisk(ctx, env, st, remote, m)
 	if err != nil {
 		return nil, err
 	}
@@ -71,9 +71,17 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 		disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
 		return disk, nil
 	}
+	if v := luks.Volume(step.GetKeyId()); v != "" { // The key must be durable before it protects any data.
+		if err := (encryptedDisk{env, serverID, v}).storeKey(ctx, luks.Key(step.GetRecoveryKey())); err != nil {
+			return nil, err
+		}
+	}
 	step.DryRun = false
 	if disk, err = attachDisk(ctx, env, remote, step); err != nil {
 		return nil, err
+	}
+	if disk.GetFormats() {
+		disk.RecoveryKey = step.GetRecoveryKey()
 	}
 	if lines, err = adoptReplicas(ctx, env, serverID, disk); err != nil {
 		return nil, fmt.Errorf("disk %s is attached, "+
@@ -82,6 +90,32 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 	}
 	disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
 	return disk, nil
+}
+
+// inspectDisk describes a disk, and returns the request for its server. That request has the key of an encrypted disk.
+func inspectDisk(
+	ctx context.Context, env *resource.Env, st *catalog.State, remote *argonv1.Server, m *argonv1.AddDiskRequest,
+) (step *argonv1.AddDiskRequest, disk *argonv1.AddDiskResponse, err error) {
+	step = &argonv1.AddDiskRequest{
+		Server: m.GetServer(), Path: m.GetPath(), Class: m.GetClass(), Encrypt: m.GetEncrypt(), AttachOnly: true, DryRun: true,
+	}
+	disk, err = attachDisk(ctx, env, remote, step)
+	switch {
+	case err != nil:
+	case disk.GetKeyId() != "":
+		d := encryptedDisk{env, cmp.Or(remote.GetMeta().GetId(), env.ServerID), luks.Volume(disk.GetKeyId())}
+		var key luks.Key
+		if key, err = d.keyForAdoption(ctx, st, m.GetRecoveryKey()); err == nil {
+			step.KeyId, step.RecoveryKey = disk.GetKeyId(), string(key)
+			disk, err = attachDisk(ctx, env, remote, step)
+		}
+	case m.GetRecoveryKey() != "":
+		err = resource.Invalidf("%s is not a disk that Argon has encrypted, so a recovery key does not apply", m.GetPath())
+	case m.GetEncrypt():
+		step.KeyId, step.RecoveryKey = string(luks.NewVolume()), string(luks.NewKey())
+		err = resource.CheckEncryptionSupported(st)
+	}
+	return step, disk, err
 }
 
 // attachDisk inspects a disk and, unless the request is a dry run, attaches it.
@@ -100,10 +134,7 @@ func attachDisk(
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s does not have the store role, which is required to store volumes", is).
 			Suggest(resource.RemedyWith(resource.ActionUpdate, "server", is.Name, "roles"))
 	}
-	res, err := env.Disks.Inspect(ctx, m.GetPath())
-	if err == nil && !m.GetDryRun() && !res.GetAttached() {
-		res, err = env.Disks.Add(ctx, m.GetPath(), m.GetClass(), own.GetDisks())
-	}
+	res, err := env.Disks.Add(ctx, m, own.GetDisks())
 	if err != nil {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %s: %w", is, m.GetPath(), err)
 	}
@@ -243,7 +274,7 @@ func (a adoption) plan(found *argonv1.FoundReplica) (line *argonv1.Hint, changed
 func (a adoption) reachable(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	id := r.GetServerId()
 	measured := a.st.Usage.Get(id) == nil || placement.ReplicaUsage(a.st, v, r) != nil
-	return placement.Alive(a.st, id) && !record.OnBadDisk(a.st.Servers.Get(id), r) && measured
+	return placement.Alive(a.st, id) && !record.Unreadable(a.st.Servers.Get(id), r) && measured
 }
 
 func describeAdoption(outcome mirror.Adoption, volume, server string) *argonv1.Hint {
@@ -257,8 +288,11 @@ func describeAdoption(outcome mirror.Adoption, volume, server string) *argonv1.H
 	case mirror.NeedsPromotion:
 		return record.Hint("is newer than the catalog; the volume is not served until a replica is chosen",
 			resource.RemedyWith(resource.ActionChooseReplica, "volume", volume, server))
+	case mirror.Deferred:
+		return record.Hint("will be compared with the other replicas, because the volume's record is being rebuilt")
 	case mirror.Diverged:
-		return record.Hint("is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk")
+		return record.Hint("is newer than the catalog, but the volume has other in-sync replicas; it is left untouched on the disk",
+			resource.RemedyWith(resource.ActionChooseReplica, "volume", volume, server))
 	}
 	return record.Hint("has been superseded; it is left untouched on the disk")
 }

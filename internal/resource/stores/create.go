@@ -44,7 +44,7 @@ func planCreation(ctx context.Context, w standard.Write, s *catalogv1.Store, spe
 		found, err = testConnection(ctx, w, s, key)
 		s.Ceph.Fsid, s.Status = found.FSID, &catalogv1.StoreStatus{DaemonAddresses: found.Addresses}
 	} else {
-		key, err = deploy.NewKey(), Service{Env: w.Env}.planDeployment(ctx, w.State, s, spec)
+		key, err = deploy.NewKey(), Service{Env: w.Env}.planDeployment(ctx, w.State, w.Txn, s, spec)
 	}
 	if err := cmp.Or(err, checkPoolUnused(w.State, s)); err != nil {
 		return err
@@ -74,6 +74,8 @@ func validate(s *catalogv1.Store) error {
 		return errors.New("the store is deployed by Argon, which manages its monitors")
 	case s.GetDeployment() == nil && (external == nil) == (len(spec.GetDisks()) == 0):
 		return errors.New("specify either disks or an external Ceph cluster")
+	case external != nil && spec.GetEncrypted():
+		return errors.New("the store is an external Ceph cluster, whose disks Argon cannot encrypt")
 	case external != nil && spec.GetReplicas() != 0:
 		return errors.New("the store is an external Ceph cluster: set the number of replicas on its pools")
 	}
@@ -141,7 +143,9 @@ func checkPoolUnused(st *catalog.State, s *catalogv1.Store) error {
 }
 
 // planDeployment fills in the record of a store that Argon deploys.
-func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *catalogv1.Store, spec *argonv1.StoreSpec) error {
+func (s Service) planDeployment(
+	ctx context.Context, st *catalog.State, txn *catalog.Txn, store *catalogv1.Store, spec *argonv1.StoreSpec,
+) error {
 	store.Ceph = &argonv1.CephConnection{Fsid: uuid.NewString(), User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem}
 	store.Deployment = &argonv1.CephDeployment{}
 	for _, entry := range spec.GetDisks() {
@@ -149,8 +153,13 @@ func (s Service) planDeployment(ctx context.Context, st *catalog.State, store *c
 		if server == "" || path == "" {
 			return resource.Invalidf("invalid disk %q (want SERVER:PATH, such as s1:/dev/sdb)", entry)
 		}
-		disk, err := s.inspect(ctx, st, &argonv1.AddDiskRequest{Store: store.GetMeta().GetName(), Server: server, Path: path})
+		disk, err := s.inspect(ctx, st, &argonv1.AddDiskRequest{
+			Store: store.GetMeta().GetName(), Server: server, Path: path, Encrypt: spec.GetEncrypted(),
+		})
 		if err != nil {
+			return err
+		}
+		if _, err := s.createKey(ctx, st, txn, disk); err != nil {
 			return err
 		}
 		if err := appendDisk(store, disk); err != nil {

@@ -13,7 +13,9 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/diskkeys"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 )
@@ -23,6 +25,9 @@ import (
 func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	if req.GetClass() != "" {
 		return nil, classError()
+	}
+	if req.GetRecoveryKey() != "" {
+		return nil, resource.Invalidf("a Ceph store takes only empty devices, so a recovery key does not apply")
 	}
 	if req.GetAttachOnly() {
 		return s.inspectDevice(ctx, req)
@@ -35,6 +40,7 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 	if err != nil {
 		return nil, err
 	}
+	req.Encrypt = req.GetEncrypt() || cephrecord.Encrypted(store)
 	disk, err := s.inspect(ctx, st, req)
 	if err != nil {
 		return nil, err
@@ -48,12 +54,15 @@ func (s Service) AddDisk(ctx context.Context, req *argonv1.AddDiskRequest) (*arg
 		if err != nil {
 			return err
 		}
+		if res.RecoveryKey, err = s.createKey(ctx, st, txn, disk); err != nil {
+			return err
+		}
 		err = appendDisk(next, disk)
 		s.Env.SetChangedBy(ctx, st, next.GetMeta())
 		txn.Put(next)
 		return err
 	})
-	res.Disk = cephrecord.OSDName(disk)
+	res.Disk, res.KeyId = cephrecord.OSDName(disk), disk.GetKeyId()
 	return res, err
 }
 
@@ -79,19 +88,35 @@ func (s Service) inspect(ctx context.Context, st *catalog.State, req *argonv1.Ad
 		call = peer.AddDisk
 	}
 	found, err := call(ctx, &argonv1.AddDiskRequest{
-		Store: req.GetStore(), Server: req.GetServer(), Path: req.GetPath(), AttachOnly: true, DryRun: true,
+		Store: req.GetStore(), Server: req.GetServer(), Path: req.GetPath(), Encrypt: req.GetEncrypt(), AttachOnly: true, DryRun: true,
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.CephDisk{
+	disk := &argonv1.CephDisk{
 		Uuid: uuid.NewString(), ServerId: id, Path: req.GetPath(), SizeBytes: found.GetSizeBytes(),
 		Phase: cephrecord.OSDFormatting,
-	}, nil
+	}
+	if req.GetEncrypt() {
+		disk.KeyId, err = string(luks.NewVolume()), resource.CheckEncryptionSupported(st)
+	}
+	return disk, err
+}
+
+// createKey stores and returns a new key if the disk must be encrypted.
+func (s Service) createKey(ctx context.Context, st *catalog.State, txn *catalog.Txn, disk *argonv1.CephDisk) (string, error) {
+	if disk.GetKeyId() == "" {
+		return "", nil
+	}
+	key := luks.NewKey()
+	return string(key), diskkeys.Put(ctx, s.Env, st, txn, disk.GetServerId(), luks.Volume(disk.GetKeyId()), key)
 }
 
 func (s Service) inspectDevice(ctx context.Context, req *argonv1.AddDiskRequest) (*argonv1.AddDiskResponse, error) {
 	size, err := deploy.CheckDevice(ctx, req.GetPath())
+	if err == nil && req.GetEncrypt() {
+		err = luks.CheckSupported()
+	}
 	if err != nil {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{
 			Kind: catalog.KindServer, Name: req.GetServer(),

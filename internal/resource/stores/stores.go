@@ -41,7 +41,7 @@ func Kind() standard.Kind {
 }
 
 func specOf(st *catalog.State, s *catalogv1.Store) proto.Message {
-	spec := &argonv1.StoreSpec{Type: s.GetType(), Replicas: s.GetDeployment().GetReplicas()}
+	spec := &argonv1.StoreSpec{Type: s.GetType(), Replicas: s.GetDeployment().GetReplicas(), Encrypted: cephrecord.Encrypted(s)}
 	if s.GetDeployment() == nil {
 		spec.External = s.GetCeph()
 	}
@@ -86,7 +86,7 @@ func setConditions(s *argonv1.Store) {
 func hideFromTenants(_ *catalog.State, caller authz.Rights, s *catalogv1.Store, out *argonv1.Store) bool {
 	if caller.Cluster == authz.None {
 		out.Meta = &argonv1.Meta{Id: s.GetMeta().GetId(), Name: s.GetMeta().GetName()}
-		out.Spec = &argonv1.StoreSpec{Type: s.GetType()}
+		out.Spec = &argonv1.StoreSpec{Type: s.GetType(), Encrypted: cephrecord.Encrypted(s)}
 		out.Status = &argonv1.StoreStatus{Health: s.GetStatus().GetHealth(), IsDefault: out.GetStatus().GetIsDefault()}
 		setConditions(out)
 	}

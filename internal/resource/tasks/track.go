@@ -183,7 +183,7 @@ func trackScrub(st *catalog.State, t *argonv1.Task) {
 	case record.ScrubPending(v) && fmt.Sprint(s.GetRequested()) == t.GetAttempt():
 		setProgress(t, "scrubbing", st.VolumeStatus.Get(t.GetSubjectId()).GetScrubbedBytes(), v.GetSizeBytes())
 	case s.GetUnresolved() > 0:
-		end(t, failed, fmt.Sprintf("%d of %d regions differ and could not be repaired", s.GetUnresolved(), s.GetRegions()))
+		end(t, failed, fmt.Sprintf("%d of %d regions are damaged and could not be repaired", s.GetUnresolved(), s.GetRegions()))
 	default:
 		end(t, succeeded, fmt.Sprintf("%d of %d regions needed repair", s.GetRepaired(), s.GetRegions()))
 	}

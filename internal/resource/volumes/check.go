@@ -180,7 +180,7 @@ func DescribeOwner(m *catalogv1.Machine) string {
 // replica with the higher rank has more usable data.
 func replicaRank(s *argonv1.Server, r *argonv1.Replica) uint64 {
 	switch {
-	case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(r) || record.OnBadDisk(s, r):
+	case r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(r) || record.Unreadable(s, r):
 		return 0
 	case record.InSync(r):
 		return math.MaxUint64

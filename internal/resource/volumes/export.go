@@ -13,7 +13,6 @@ import (
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -171,7 +170,8 @@ func openSnapshot(ctx context.Context, env *resource.Env, e exportPlan) (resourc
 			if err != nil {
 				return nil, fmt.Errorf("open snapshot %s of volume %s: %w", e.snapshot.GetName(), e.volume.GetMeta().GetName(), err)
 			}
-			return redundantView{view, func(p []byte, off int64) error { return readElsewhere(ctx, env, e, p, off) }}, nil
+			all := &SnapshotReader{Env: env, VolumeID: e.volume.GetMeta().GetId(), SnapshotID: e.snapshot.GetId()}
+			return redundantView{view, func(p []byte, off int64) error { return all.ReadAt(ctx, p, off) }}, nil
 		}
 	}
 	return nil, resource.Errorf(resource.ReasonUnavailable, "%s of volume %s is no longer on this server: try again",
@@ -190,26 +190,6 @@ func (v redundantView) ReadAt(p []byte, off int64) error {
 		return nil
 	}
 	return err
-}
-
-// readElsewhere reads one region of the snapshot from any other server.
-func readElsewhere(ctx context.Context, env *resource.Env, e exportPlan, p []byte, off int64) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	for _, r := range record.InSyncSet(e.volume) {
-		there, err := env.Peers.Peer(r.GetServerId())
-		if err != nil || r.GetServerId() == env.ServerID {
-			continue
-		}
-		res, err := there.ReadSnapshot(ctx, &peerv1.ReadSnapshotRequest{
-			VolumeId: e.volume.GetMeta().GetId(), ReplicaId: r.GetId(), SnapshotId: e.snapshot.GetId(),
-			Offset: uint64(off), Length: uint64(len(p)),
-		})
-		if err == nil && copy(p, res.GetData()) == len(p) {
-			return nil
-		}
-	}
-	return volume.ErrDamaged
 }
 
 // export streams the snapshot from a local replica.

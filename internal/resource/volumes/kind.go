@@ -21,7 +21,7 @@ import (
 func Kind() standard.Kind {
 	return standard.Rules[*catalogv1.Volume, *argonv1.Volume]{
 		Derive: func(st *catalog.State, v *catalogv1.Volume) proto.Message { return apiview.VolumeSpec(st, v) },
-		Check:  keepStore, Expand: expand, Plan: checkProtectable, Delete: planDeletion, View: apiview.Volume,
+		Check:  completeStorage, Expand: expand, Plan: checkProtectable, Delete: planDeletion, View: apiview.Volume,
 	}
 }
 
@@ -29,9 +29,9 @@ func subject(meta *argonv1.Meta) resource.Object {
 	return resource.Object{Kind: catalog.KindVolume, Name: meta.GetName()}
 }
 
-// keepStore leaves the store and any move alone if an update names no store.
-func keepStore(_ context.Context, _ standard.Write, old, v *catalogv1.Volume) error {
-	v.Spec.Storage = cmp.Or(v.GetSpec().GetStorage(), &argonv1.Storage{})
+// completeStorage applies the project's rules, and leaves the store and any move alone if an update names no store.
+func completeStorage(_ context.Context, w standard.Write, old, v *catalogv1.Volume) error {
+	v.Spec.Storage = cmp.Or(driver.WithProjectRules(w.State, v.GetSpec().GetStorage()), &argonv1.Storage{})
 	v.Spec.Storage.Store = cmp.Or(v.GetSpec().GetStorage().GetStore(), old.GetSpec().GetStorage().GetStore())
 	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -27,25 +29,13 @@ func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		if err != nil {
 			return err
 		}
-		facts, err := s.Env.Volumes.Inspect(ctx, v, r)
-		if err != nil {
-			return resource.Errorf(resource.ReasonUnavailable, "inspect replica of %s on server %s: %w",
-				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer(), err)
-		}
-		if !facts.Complete {
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica",
-				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
-		}
-		if v.GetRestore() != nil && !record.InSync(r) {
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"the replica of %s on server %s has missed part of a running restore: restore the backup again instead",
-				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, req.GetServer())
-		}
-		lost = describeLoss(v, r, facts)
 		promoted = proto.CloneOf(v)
-		if err := mirror.Promote(promoted, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed,
-			s.Env.Now()); err != nil {
+		if r == nil {
+			lost, err = s.promoteFound(ctx, st, promoted, req.GetServer())
+		} else {
+			lost, err = s.promoteRecorded(ctx, promoted, r, req.GetServer())
+		}
+		if err != nil {
 			return err
 		}
 		s.Env.SetChangedBy(ctx, st, promoted.GetMeta())
@@ -71,9 +61,64 @@ func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 	return res, nil
 }
 
+// promoteRecorded promotes a replica that the record describes correctly, and describes the loss.
+func (s Service) promoteRecorded(ctx context.Context, v *catalogv1.Volume, r *argonv1.Replica, server string) (string, error) {
+	facts, err := s.Env.Volumes.Inspect(ctx, v, r)
+	if err != nil {
+		return "", resource.Errorf(resource.ReasonUnavailable, "inspect replica of %s on server %s: %w",
+			subject(v.GetMeta()), server, err)
+	}
+	if !facts.Complete {
+		return "", resource.Errorf(resource.ReasonUnsuitable,
+			"the replica of %s on server %s is incomplete because a resync never finished or its disk failed: choose another replica",
+			subject(v.GetMeta()), server)
+	}
+	if v.GetRestore() != nil && !record.InSync(r) {
+		return "", resource.Errorf(resource.ReasonUnsuitable,
+			"the replica of %s on server %s has missed part of a running restore: restore the backup again instead",
+			subject(v.GetMeta()), server)
+	}
+	lost := describeLoss(v, r, facts)
+	return lost, mirror.Promote(v, mirror.Member{ID: r.GetId(), Incarnation: facts.Incarnation}, facts.Sealed, s.Env.Now())
+}
+
+// promoteFound rebuilds a record from a replica that may be newer than the record, and describes the loss.
+func (s Service) promoteFound(ctx context.Context, st *catalog.State, v *catalogv1.Volume, server string) (string, error) {
+	if wasMovingTo(v, server) {
+		driver.AssumeMoved(v, s.Env.Now())
+		v.Recovery = nil
+		return "any data that the move had not copied", nil
+	}
+	survey := TakeInventory(ctx, s.Env, st).survey(v)
+	elsewhere := func(r mirror.Report) bool { return resource.ServerName(st, r.ServerID) != server }
+	source, ok := newestComplete(slices.DeleteFunc(slices.Clone(survey.Reports), elsewhere))
+	if !ok || record.External(v) && !filledBeforeRecovery(v, source) {
+		return "", resource.Errorf(resource.ReasonUnsuitable, "server %s is down, or has no complete replica of %s",
+			server, subject(v.GetMeta()))
+	}
+	if record.External(v) { // The volume has moved to the mirror since.
+		v.Move, v.DesiredReplicas = &argonv1.VolumeMove{Store: driver.MirrorName}, cmp.Or(v.GetDesiredReplicas(), resource.DefaultReplicas)
+		driver.CompleteMove(v, s.Env.Now())
+	}
+	mirror.BeginRecovery(v)
+	notes := survey.Rebuild(v, source, s.Env.Now())
+	v.Epoch++ // A primary may still be waiting for the old in-sync set.
+	return strings.Join(slices.Insert(notes, 0, "any writes that only other replicas have"), "; "), nil
+}
+
+// filledBeforeRecovery reports whether a replica is not merely the target of a move that started after the recovery.
+func filledBeforeRecovery(v *catalogv1.Volume, r mirror.Report) bool {
+	return r.GetRosterGeneration() != 0 && r.GetRosterGeneration() < v.GetHistoryId()
+}
+
+// wasMovingTo reports whether a volume was moving to the named store when its restored record was saved.
+func wasMovingTo(v *catalogv1.Volume, store string) bool {
+	return v.GetRecovery() != nil && v.GetMove().GetStore() == store && record.RBDImageIn(v, store) != nil
+}
+
 // findPromotable returns the out-of-sync replica that the request wants to make the volume's
 // authoritative copy. It fails if the request does not accept data loss or if promotion is
-// unnecessary.
+// unnecessary. The replica is nil if a recovery of the catalog may have left it out of the record.
 func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*catalogv1.Volume, *argonv1.Replica, error) {
 	name := req.GetVolume()
 	v, ok := resource.ByName(&st.Volumes, name)
@@ -81,7 +126,7 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*cat
 		return nil, nil, resource.NotFound("volume", name)
 	}
 	server, ok := resource.ByName(&st.Servers, req.GetServer())
-	if !ok {
+	if !ok && !wasMovingTo(v, req.GetServer()) {
 		return nil, nil, resource.NotFound("server", req.GetServer())
 	}
 	var found *argonv1.Replica
@@ -90,14 +135,21 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*cat
 			found = r
 		}
 	}
-	if err := requireCapability(v, driver.Of(v).Replication, "promote replica"); err != nil {
+	mayHaveMoved := record.External(v) && record.PredatesRecovery(st.Cluster, v.GetMeta().GetId())
+	if err := requireCapability(v, driver.Of(v).Replication || mayHaveMoved, "promote replica"); err != nil {
 		return nil, nil, err
 	}
 	a := v.GetAttachment()
+	if v.GetRecovery() != nil || mayHaveMoved {
+		found = nil
+	}
+	recovered := v.GetRecovery() != nil || mayHaveMoved || v.GetRecoveredFrom() != 0
 	switch {
 	case v.GetRemoving():
 		return nil, nil, resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "volume", Name: name})
-	case found == nil || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
+	case v.GetRecovery() != nil && holdsSuspendedMemory(st, v):
+		return nil, nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot be promoted: %s", subject(v.GetMeta()), staleMemory)
+	case found == nil && !recovered || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
 		return nil, nil, resource.Errorf(resource.ReasonUnsuitable,
 			"%s has no replica on server %s that could be promoted",
 			resource.Object{Kind: "volume", Name: name}, req.GetServer())

@@ -40,6 +40,9 @@ func recordReplicas(v *catalogv1.Volume, replicas uint32) error {
 	if err := requireCapability(v, driver.Of(v).Replication, "change the replica count"); err != nil {
 		return err
 	}
+	if replicas < v.GetDesiredReplicas() && !record.Unwritten(v) {
+		record.RequestScrub(v) // The surplus replica may have the only good copy of a page (D2).
+	}
 	v.DesiredReplicas = replicas
 	return nil
 }

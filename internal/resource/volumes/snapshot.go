@@ -73,6 +73,9 @@ func checkSnapshotUsable(v *catalogv1.Volume, s *argonv1.Snapshot) error {
 	case v.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed",
 			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+	case v.GetRecovery() != nil:
+		return resource.Errorf(resource.ReasonBusy, "%s %s", subject(v.GetMeta()), record.AwaitsRecovery).
+			Suggest(resource.Remedy(resource.ActionShow, "volume", v.GetMeta().GetName()))
 	case s.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "snapshot", Name: name})
 	case record.ForBackup(s): // A clone would keep it, outside the project's quota.

@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/lineage"
 )
@@ -25,13 +25,42 @@ func SetStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) e
 	if v.Storage = nil; proto.Size(want) == 0 {
 		return nil
 	}
+	const what = "set placement constraints"
+	if err := requireCapability(v, driver.Of(v).DataDisks || !driver.MirrorOnly(want), what); err != nil {
+		return err
+	}
+	if err := resource.CheckEncryptionSupported(st); err != nil && want.GetEncrypted() {
+		return err
+	}
+	if err := checkSatisfiable(st, v, want); err != nil {
+		return err
+	}
+	v.Storage = want
+	return checkNotMoving(v, what)
+}
+
+func errStoreNotEncrypted(volume, store string) error {
+	return resource.Errorf(resource.ReasonUnsuitable, "volume %s requires encryption, but store %s is not encrypted", volume, store)
+}
+
+// checkSatisfiable returns an error unless a volume's store has enough disks that satisfy the constraints.
+func checkSatisfiable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) error {
+	if record.External(v) {
+		if !driver.StoreEncrypted(catalog.Named(&st.Stores, v.GetStoreName())) {
+			return errStoreNotEncrypted(v.GetMeta().GetName(), v.GetStoreName())
+		}
+		return nil
+	}
+	suits := func(d *argonv1.Disk) bool {
+		return record.AcceptsReplicas(d, want) && (driver.Of(v).DataDisks || record.DiskName(d) == record.MainDisk)
+	}
 	is, suit, classes := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, 0, map[string]bool{"": true}
 	for s := range st.Servers.Values() {
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
 		}
-		if record.HasRole(s, record.RoleStore) && record.MayHold(s, want) &&
-			record.AnyDisk(s, func(d *argonv1.Disk) bool { return record.AcceptsReplicas(d, want) }) {
+		reachable := driver.Home(v) == "" || driver.Home(v) == s.GetMeta().GetId()
+		if reachable && record.HasRole(s, record.RoleStore) && record.MayHold(s, want) && record.AnyDisk(s, suits) {
 			suit++
 		}
 	}
@@ -40,13 +69,18 @@ func SetStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) e
 		return resource.Errorf(resource.ReasonInvalid, "%s: no disk has class %.60q", is, want.GetClass()).
 			Suggest(resource.Remedy(resource.ActionList, "disk", ""))
 	case suit < int(v.GetDesiredReplicas()):
-		return resource.Errorf(resource.ReasonNoCapacity, "%s needs %s with the requested labels and disk class, but the cluster has %d",
-			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), suit).
+		needs := "the requested labels and disk class"
+		switch {
+		case want.GetEncrypted() && driver.Of(v).DataDisks:
+			needs = "a suitable encrypted disk, which an administrator can add"
+		case want.GetEncrypted():
+			needs = "an encrypted data directory"
+		}
+		return resource.Errorf(resource.ReasonNoCapacity, "%s needs %s with %s, but the cluster has %d",
+			is, english.Plural(int(v.GetDesiredReplicas()), "server", ""), needs, suit).
 			Suggest(resource.Remedy(resource.ActionList, "disk", ""))
 	}
-	v.Storage = want
-	const what = "set placement constraints"
-	return cmp.Or(checkNotMoving(v, what), requireCapability(v, driver.Of(v).DataDisks, what))
+	return nil
 }
 
 // planStorage changes a volume's placement constraints. It fails if the volume's replicas could not
@@ -65,7 +99,8 @@ func planStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage, 
 				"%s: volume %s shares its data and is constrained to %s: change that constraint first, or remove that volume",
 				is, descendant.GetMeta().GetName(), own)
 		}
-		if maps.Equal(next.GetServerLabels(), descendant.GetStorage().GetServerLabels()) {
+		next.Encrypted = next.GetEncrypted() || want.GetEncrypted()
+		if proto.Equal(driver.Constraints(next), driver.Constraints(descendant.GetStorage())) {
 			continue
 		}
 		if err := SetStorage(st, others.of(descendant), next); err != nil {
@@ -122,5 +157,18 @@ func allowDamage(v *catalogv1.Volume) error {
 			"volume %s has no live restore that is waiting for damaged data", v.GetMeta().GetName())
 	}
 	v.Restore.AllowDamage = true
+	return nil
+}
+
+// CheckMountEncrypted returns an error if a mount asks for encryption, and would use an existing volume without it.
+func CheckMountEncrypted(st *catalog.State, mount *argonv1.AppVolume) error {
+	if !mount.GetStorage().GetEncrypted() {
+		return nil
+	}
+	for v := range st.Volumes.InProject() {
+		if name := v.GetMeta().GetName(); (name == mount.GetName() || appplan.MatchesVolume(mount, name)) && !v.GetStorage().GetEncrypted() {
+			return resource.Invalidf("volume %s exists and does not require encryption: change the volume first", name)
+		}
+	}
 	return nil
 }

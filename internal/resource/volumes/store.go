@@ -20,6 +20,7 @@ import (
 
 // selectStore resolves the store of a new volume, and leaves only constraints in want.Storage.
 func selectStore(st *catalog.State, txn *catalog.Txn, want *CreateOptions) error {
+	want.Storage = driver.WithProjectRules(st, want.Storage)
 	name := want.Storage.GetStore()
 	if want.Store == driver.Default || want.Store == driver.DefaultLocal {
 		name = cmp.Or(name, record.FormatEnum(want.Store))
@@ -28,6 +29,14 @@ func selectStore(st *catalog.State, txn *catalog.Txn, want *CreateOptions) error
 		if name = cmp.Or(name, driver.StoreName(parent)); name != driver.StoreName(parent) && name != driver.LocalName {
 			return resource.Invalidf("volume %s: a clone starts in the store of its snapshot, %s: create it there, and then move it",
 				want.Name, driver.StoreName(parent))
+		}
+		if want.Storage.GetEncrypted() && !parent.GetStorage().GetEncrypted() {
+			return resource.Invalidf("volume %s: a clone starts on the disks of volume %s, which must require encryption first",
+				want.Name, want.Parent)
+		}
+		if slices.ContainsFunc(parent.GetReplicas(), func(r *argonv1.Replica) bool { return driver.Exposed(st, parent, r) }) {
+			return resource.Errorf(resource.ReasonBusy, "volume %s: volume %s is still moving to encrypted disks: try again",
+				want.Name, want.Parent)
 		}
 	}
 	name = cmp.Or(name, driver.SelectStore(st, want.Storage, want.Replicas))
@@ -50,10 +59,12 @@ func claimStore(st *catalog.State, txn *catalog.Txn, volume, name string, replic
 	switch status := store.GetStatus(); {
 	case !ok:
 		return resource.NotFound(catalog.KindStore, name)
-	case replicas != 0 || constraints != nil:
+	case replicas != 0 || driver.MirrorOnly(constraints):
 		return resource.Invalidf("volume %s: a replica count, a disk class and server labels apply only to the mirror; "+
 			"Ceph places the data of store %s",
 			volume, name)
+	case constraints.GetEncrypted() && !driver.StoreEncrypted(store):
+		return errStoreNotEncrypted(volume, name)
 	case store.GetRemoving():
 		return resource.Errorf(resource.ReasonBeingRemoved, "volume %s: %s is being removed", volume, is)
 	case store.GetDeployment() != nil && !store.GetDeployment().GetCreated():
@@ -90,9 +101,11 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 	target, name := req.GetStorage().GetStore(), v.GetMeta().GetName()
 	if m := v.GetMove(); m != nil {
 		switch {
-		case driver.Constraints(req.GetStorage()) != nil || req.GetReplicas() != 0 && req.GetReplicas() != v.GetDesiredReplicas():
+		case driver.MirrorOnly(req.GetStorage()) || req.GetReplicas() != 0 && req.GetReplicas() != v.GetDesiredReplicas():
 		case target == m.GetStore():
 			return nil
+		case v.GetRecovery() != nil: // The target may have the only copy.
+			return checkAttachable(st, v, "cannot change the move")
 		case target == driver.StoreName(v):
 			driver.CancelMove(v, now)
 			return nil
@@ -107,7 +120,7 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 	if err := checkMovable(st, v, req.GetStorage()); err != nil {
 		return err
 	}
-	if err := claimStore(st, txn, name, recordName, req.GetReplicas(), nil); err != nil {
+	if err := claimStore(st, txn, name, recordName, req.GetReplicas(), v.GetStorage()); err != nil {
 		return err
 	}
 	v.Move = &argonv1.VolumeMove{Store: target}
@@ -124,7 +137,7 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 		return err
 	}
 	if _, err := placement.PlaceReplicas(st,
-		placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes()}); err != nil {
+		placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}); err != nil {
 		return resource.Errorf(resource.ReasonNoCapacity, "cannot move %s to the mirror: %w",
 			resource.Object{Kind: "volume", Name: name}, err)
 	}
@@ -153,7 +166,9 @@ func checkMovable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage)
 		return resource.Errorf(resource.ReasonInUse,
 			"%s %s: its snapshots cannot move with it: remove its snapshots and checkpoints first", what, is).
 			Suggest(resource.Remedy(resource.ActionListSnapshots, "volume", is.Name))
-	case driver.Constraints(v.GetStorage()) != nil || driver.Constraints(want) != nil:
+	case want.GetEncrypted() && !v.GetStorage().GetEncrypted():
+		return resource.Invalidf("%s %s: require encryption before or after the move", what, is)
+	case driver.MirrorOnly(v.GetStorage()) || driver.MirrorOnly(want):
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s %s: a disk class and server labels apply only within the mirror: remove them for the move", what, is)
 	case record.Growing(v):

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
@@ -15,7 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/volume/ceph/rbd"
 	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/local"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
+	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -24,6 +27,8 @@ type Volumes struct {
 	Agent  *agent.Agent
 	Mirror *mirror.Store
 	RBD    *rbd.Store
+	Local  *local.Store
+	Disks  *replica.Disks
 }
 
 const inspectTimeout = 5 * time.Second
@@ -71,6 +76,13 @@ func (v Volumes) Inspect(ctx context.Context, vol *catalogv1.Volume, r *argonv1.
 	}
 	link.Close(false)
 	return resource.ReplicaState{Incarnation: info.Incarnation, Sealed: epoch, Complete: info.Health == wire.Good}, nil
+}
+
+// Report implements resource.Volumes.
+func (v Volumes) Report() (*peerv1.ListReplicasResponse, error) {
+	replicas, disks, unreadable := v.Disks.Report()
+	files, err := v.Local.Report()
+	return &peerv1.ListReplicasResponse{Replicas: append(replicas, files...), Disks: disks, UnreadableVolumeIds: unreadable}, err
 }
 
 // OpenSnapshot implements resource.Volumes.

@@ -57,36 +57,36 @@ func Slots(st *catalog.State, app *catalogv1.App) []Slot {
 		}
 		return list
 	}
-	at, free := map[string]uint32{}, newFreeNumbers(st, app)
-	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		of := m.GetInstanceOf()
-		at[of.GetServerId()], free.taken[of.GetNumber()] = of.GetNumber(), true
-	}
+	free := newFreeNumbers(st, app)
 	accepts := record.AcceptsWorkloads
 	if record.ServerMount(app.GetSpec().GetTemplate()) != nil {
 		accepts = record.AcceptsMounts
 	}
 	var list []Slot
 	for id, s := range st.Servers.All() {
-		if !accepts(s) || !MatchesServer(st, app, s) {
-			continue
+		if accepts(s) && MatchesServer(st, app, s) {
+			list = append(list, Slot{Number: free.takeFor(st, app, id), ServerID: id})
 		}
-		n := at[id]
-		if n == 0 {
-			n = free.take(func(n uint32) bool { return !hasVolumeElsewhere(st, app, n, id) })
-		}
-		list = append(list, Slot{Number: n, ServerID: id})
 	}
 	slices.SortFunc(list, func(a, b Slot) int { return cmp.Compare(a.Number, b.Number) })
 	return list
 }
 
 // Numbers returns the numbers that the given count of an app's instances have or will get. They have gaps if the app
-// runs on every server.
+// runs on every server. A server that runs no instance now, such as a drained one, counts with the number that it would get.
 func Numbers(st *catalog.State, app *catalogv1.App, count int) (numbers []uint32) {
-	free := newFreeNumbers(st, app)
+	free, served := newFreeNumbers(st, app), map[string]bool{}
 	for _, slot := range Slots(st, app) {
-		numbers, free.taken[slot.Number] = append(numbers, slot.Number), true
+		numbers = append(numbers, slot.Number)
+		free.taken[slot.Number], served[slot.ServerID] = true, true
+	}
+	for id := range st.Servers.All() {
+		if len(numbers) >= count {
+			break
+		}
+		if !served[id] {
+			numbers = append(numbers, free.takeFor(st, app, id))
+		}
 	}
 	for len(numbers) < count {
 		numbers = append(numbers, free.take(func(uint32) bool { return true }))
@@ -97,13 +97,21 @@ func Numbers(st *catalog.State, app *catalogv1.App, count int) (numbers []uint32
 // freeNumbers hands out an app's instance numbers: first the numbers with volumes, and then the lowest.
 type freeNumbers struct {
 	taken       map[uint32]bool
-	withVolumes func() []uint32 // in ascending order
-	skipped     int             // This many numbers at the start of withVolumes are taken.
-	lowest      uint32          // All lower numbers are taken.
+	at          map[string]uint32 // the existing instances, by server ID
+	withVolumes func() []uint32   // in ascending order
+	skipped     int               // This many numbers at the start of withVolumes are taken.
+	lowest      uint32            // All lower numbers are taken.
 }
 
 func newFreeNumbers(st *catalog.State, app *catalogv1.App) *freeNumbers {
-	return &freeNumbers{taken: map[uint32]bool{0: true}, withVolumes: sync.OnceValue(func() (numbers []uint32) {
+	f := &freeNumbers{taken: map[uint32]bool{0: true}, at: map[string]uint32{}}
+	if app.GetSpec().GetEverywhere() {
+		for m := range st.InstancesOf(app.GetMeta().GetId()) {
+			of := m.GetInstanceOf()
+			f.at[of.GetServerId()], f.taken[of.GetNumber()] = of.GetNumber(), true
+		}
+	}
+	f.withVolumes = sync.OnceValue(func() (numbers []uint32) {
 		for _, mount := range app.GetSpec().GetVolumes() {
 			if !PerInstance(mount) {
 				continue
@@ -116,7 +124,16 @@ func newFreeNumbers(st *catalog.State, app *catalogv1.App) *freeNumbers {
 		}
 		slices.Sort(numbers)
 		return numbers
-	})}
+	})
+	return f
+}
+
+// takeFor returns the number of the instance on a server. If there is none, it takes a number that the server can use.
+func (f *freeNumbers) takeFor(st *catalog.State, app *catalogv1.App, serverID string) uint32 {
+	if n := f.at[serverID]; n != 0 {
+		return n
+	}
+	return f.take(func(n uint32) bool { return !hasVolumeElsewhere(st, app, n, serverID) })
 }
 
 // take returns the first free number that is suitable, and marks it as taken.
@@ -204,16 +221,18 @@ const SecretsDir = "/run/secrets"
 // NewVolumeBytes is the default size of a new volume.
 const NewVolumeBytes = 10 << 30
 
-// NewVolume returns the record of a new volume for an instance, without an ID or replicas.
+// NewVolume returns the record of a new volume for an instance, without an ID or replicas. st must select the
+// app's project.
 func NewVolume(st *catalog.State, want *argonv1.AppVolume, number uint32) *catalogv1.Volume {
+	storage := driver.WithProjectRules(st, want.GetStorage())
 	v := &catalogv1.Volume{
 		Meta:      &argonv1.Meta{Name: VolumeName(want, number)},
 		SizeBytes: cmp.Or(want.GetSizeBytes(), NewVolumeBytes), DesiredReplicas: cmp.Or(want.GetReplicas(), 2), NextReplicaId: 1,
-		Storage: driver.Constraints(want.GetStorage()),
+		Storage: driver.Constraints(storage),
 	}
 	if want.GetLocal() {
 		v.Store, v.DesiredReplicas = driver.DefaultLocal, 1
-	} else if name := driver.SelectStore(st, want.GetStorage(), want.GetReplicas()); name != driver.MirrorName {
+	} else if name := driver.SelectStore(st, storage, want.GetReplicas()); name != driver.MirrorName {
 		v.Store, v.StoreName = driver.Engine(name)
 	}
 	return v

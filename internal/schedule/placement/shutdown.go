@@ -126,7 +126,7 @@ func (c shutdownCheck) volume(v *catalogv1.Volume) []ShutdownRisk {
 		switch {
 		case r.GetServerId() == c.serverID:
 			here = here || record.InSync(r)
-		case !c.staysUp(r.GetServerId()) || record.OnBadDisk(s, r) || record.BeingRemoved(r) || r.GetRetiring():
+		case !c.staysUp(r.GetServerId()) || record.Unreadable(s, r) || record.BeingRemoved(r) || r.GetRetiring():
 		case record.InSync(r):
 			return nil
 		default:

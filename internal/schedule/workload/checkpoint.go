@@ -3,11 +3,11 @@ package workload
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -34,16 +34,14 @@ func PendingCheckpoint(st *catalog.State, m *catalogv1.Machine) *catalogv1.Check
 
 // StorageOf returns the placement constraint for the volume that stores a machine's saved memory,
 // or nil if there is none. Memory contains data from the machine's disks, so the volume requires
-// the same server labels as those disks.
+// the same server labels and encryption as those disks.
 func StorageOf(st *catalog.State, m *catalogv1.Machine) *argonv1.Storage {
-	labels := map[string]string{}
+	all := &argonv1.Storage{}
 	for _, id := range m.GetSpec().GetVolumeIds() {
-		maps.Copy(labels, st.Volumes.Get(id).GetStorage().GetServerLabels())
+		proto.Merge(all, st.Volumes.Get(id).GetStorage())
 	}
-	if len(labels) == 0 {
-		return nil
-	}
-	return &argonv1.Storage{ServerLabels: labels}
+	all.Class = ""
+	return driver.WithProjectRules(st.InProjectOf(m), driver.Constraints(all))
 }
 
 // MemoryVolumeBytes returns the size of the largest possible memory image of a machine, in whole MiB.
@@ -66,7 +64,7 @@ func MemoryVolume(st *catalog.State, m *catalogv1.Machine, checkpointID, volumeI
 		SizeBytes: size, DesiredReplicas: replicas, NextReplicaId: 1, CheckpointId: checkpointID, Storage: StorageOf(st, m),
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
-		if disk := st.Volumes.Get(id); record.External(disk) && v.GetStorage() == nil {
+		if disk := st.Volumes.Get(id); record.External(disk) && driver.Satisfies(disk, v.GetStorage()) {
 			v.Store, v.StoreName = disk.GetStore(), disk.GetStoreName()
 			break
 		}
@@ -141,7 +139,9 @@ func LastCheckpoint(st *catalog.State, machineID string) *catalogv1.Checkpoint {
 		gone := slices.ContainsFunc(record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds(), func(id string) bool {
 			return !slices.Contains(has, id)
 		})
-		if !record.ForSuspend(c) && !gone && Unusable(st, c) == "" {
+		// A restored catalog does not know whether its last checkpoint is the machine's last one.
+		outdated := c.GetTaken().AsTime().Before(st.Cluster.GetRecovered().AsTime())
+		if !record.ForSuspend(c) && !gone && !outdated && Unusable(st, c) == "" {
 			return c
 		}
 	}

@@ -1,3 +1,5 @@
+// Package archive converts the files of a share in CephFS to and from an archive. A helper process mounts the share, so
+// that a hung mount cannot block the daemon. The format belongs to package tartree.
 package archive
 
 import (
@@ -18,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/tartree"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 )
@@ -83,7 +86,7 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 		return errors.New("only a server may run this command")
 	}
 	var req request
-	input, output := bufio.NewReader(stdin), bufio.NewWriterSize(stdout, chunkSize)
+	input, output := bufio.NewReader(stdin), bufio.NewWriterSize(stdout, 1<<20)
 	line, err := input.ReadBytes('\n')
 	if err := cmp.Or(err, json.Unmarshal(line, &req)); err != nil {
 		return fmt.Errorf("read request: %w", err)
@@ -94,14 +97,14 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 	}
 	defer mounted.Close()
 	if req.Snapshot == "" {
-		return extract(input, mountPoint)
+		return tartree.Extract(input, mountPoint, tartree.Exact)
 	}
 	// Ceph snapshots the parent of a subvolume's root, and appends the parent's inode number to the name.
 	found, _ := filepath.Glob(mountPoint + "/.snap/_" + req.Snapshot + "_*")
 	if len(found) != 1 {
 		return fmt.Errorf("snapshot %s is not in the share's .snap directory", req.Snapshot)
 	}
-	return cmp.Or(write(output, found[0]), output.Flush())
+	return cmp.Or(tartree.WriteAligned(output, found[0]), output.Flush())
 }
 
 func mount(ctx context.Context, m share.Mount) (*cephmount.Mount, error) {

@@ -31,8 +31,11 @@ func sysfsDir(device uint64) string {
 // empty.
 type hardware struct{ device, model, serial, slot string }
 
-// hardwareOf reads a device's sysfs directory. For a partition, it reads that of the parent disk.
+// hardwareOf reads a device's sysfs directory. For a partition or a mapping, it reads that of the disk below.
 func hardwareOf(dir string) hardware {
+	if below, _ := filepath.Glob(filepath.Join(dir, "slaves", "*")); len(below) == 1 {
+		return hardwareOf(below[0])
+	}
 	dir, _ = filepath.EvalSymlinks(dir)
 	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
 		dir = filepath.Dir(dir)

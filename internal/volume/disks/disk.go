@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/luks"
 )
 
 // Disk represents a directory that stores replicas, and tracks the health of the underlying device.
@@ -31,6 +32,7 @@ type Disk struct {
 	entry          diskEntry
 	device         uint64 // device number of the file system
 	hardware       hardware
+	encrypted      bool
 	checksumErrors atomic.Uint64
 	// peerLatency returns the service time of the fastest other disk on this server, or 0 if there
 	// is none.
@@ -111,6 +113,7 @@ func (d *Disk) identify(device uint64) {
 	d.device = device
 	if _, err := os.Stat(sysfsDir(device)); err == nil {
 		d.stat, d.hardware = filepath.Join(sysfsDir(device), "stat"), hardwareOf(sysfsDir(device))
+		d.encrypted = luks.Encrypts(sysfsDir(device))
 	}
 }
 
@@ -173,6 +176,7 @@ func (d *Disk) State() *argonv1.Disk {
 	return &argonv1.Disk{
 		Id: d.entry.ID, Name: d.entry.Name, Class: d.entry.Class, Path: d.path, Problem: problem,
 		Hardware: cmp.Or(d.hardware.String(), d.entry.Hardware), ChecksumErrors: d.checksumErrors.Load(),
+		Encrypted: d.encrypted || d.entry.Volume != "", KeyId: string(d.entry.Volume),
 	}
 }
 

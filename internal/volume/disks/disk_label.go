@@ -18,8 +18,10 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
+	"github.com/argon-cluster/argon/internal/volume/replica"
 )
 
 // This file makes disks self-describing. Each added disk has a label file, and each replica on the
@@ -29,6 +31,8 @@ import (
 const (
 	// labelPrefix, followed by the disk's ID, is the name of the label file.
 	labelPrefix = "argon-disk-"
+	// replicaPattern matches the replicas in a volumes directory.
+	replicaPattern = "[^.]*/[0-9]*"
 	// fileSystemLabel is the XFS label of the devices that Argon formats.
 	fileSystemLabel = "argon"
 )
@@ -89,6 +93,14 @@ func (d *Disks) reattach(ctx context.Context, r *argonv1.Disk) error {
 	}
 	a := diskEntry{Name: r.GetName(), Root: filepath.Dir(r.GetPath()), ID: r.GetId(), Class: r.GetClass(), Hardware: r.GetHardware()}
 	mountPoint := filepath.Join(d.dir, a.Name)
+	if a.Volume = luks.Volume(r.GetKeyId()); a.Volume != "" { // Unlock does the rest.
+		a.Root, a.Device = mountPoint, true
+		disk := newDisk(a.volumes(), d.log)
+		disk.entry = a
+		disk.MarkMissing(errGone.Error())
+		d.register(disk)
+		return d.listEntry(a)
+	}
 	if a.Device = a.Root == mountPoint || a.present() != nil; a.Device {
 		a.Root = mountPoint
 	}
@@ -197,7 +209,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 	} else if err != nil || !info.IsDir() {
 		return nil, cmp.Or(err, fmt.Errorf("%s is not a directory", volumes))
 	}
-	dirs, err := fs.Glob(os.DirFS(volumes), "[^.]*/[0-9]*")
+	dirs, err := fs.Glob(os.DirFS(volumes), replicaPattern)
 	for _, dir := range dirs {
 		sb, err := layer.ReadSuperblock(filepath.Join(volumes, dir))
 		switch {
@@ -209,16 +221,7 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 			return nil, fmt.Errorf("%w (ID %q), which may have no other copy of the data: add the disk to a server of that cluster",
 				volume.ErrForeignDisk, sb.ClusterID)
 		}
-		r := &argonv1.FoundReplica{
-			VolumeId: sb.VolumeID, ReplicaId: sb.ReplicaID, SealedEpoch: sb.SealedEpoch, Incarnation: sb.Incarnation,
-			Based: sb.Base != layer.BaseRef{},
-		}
-		for _, l := range sb.Layers {
-			if l.Snapshot != 0 {
-				r.SnapshotIds = append(r.SnapshotIds, l.Snapshot)
-			}
-		}
-		found = append(found, r)
+		found = append(found, replica.Describe(sb))
 	}
 	return found, err
 }
@@ -228,5 +231,8 @@ func (d *Disks) scanReplicas(volumes string) (found []*argonv1.FoundReplica, err
 func (a diskEntry) unmount() {
 	if a.Device {
 		_, _ = unix.Unmount(a.Root, unix.MNT_DETACH), os.Remove(a.Root)
+	}
+	if a.Volume != "" {
+		_ = a.Volume.Close(context.Background()) // At worst, it stays open until the next boot.
 	}
 }

@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/luks"
 )
 
 // Disks is the set of a server's disks: the main disk and any added ones. The added disks are
@@ -43,6 +44,8 @@ type diskList struct {
 	// Count is the number of disks ever added.
 	Count int         `json:"count"`
 	Disks []diskEntry `json:"disks"`
+	// Discarded lists the removed disks whose keys the cluster has yet to destroy.
+	Discarded []luks.Volume `json:"discarded,omitempty"`
 }
 
 // diskEntry is the persistent record of an added disk.
@@ -54,6 +57,8 @@ type diskEntry struct {
 	Root   string `json:"root"`
 	ID     string `json:"id"`
 	Device bool   `json:"device"`
+	// Volume is set if the file system is on a LUKS volume whose key the cluster holds.
+	Volume luks.Volume `json:"luks,omitempty"`
 	// Class and Hardware are recorded when the disk is added.
 	Class    string `json:"class"`
 	Hardware string `json:"hardware"`
@@ -107,7 +112,7 @@ func OpenDisks(ctx context.Context, main string, log *slog.Logger) (*Disks, erro
 		return nil, fmt.Errorf("read %s: %w", d.listPath(), err)
 	}
 	for _, a := range d.list.Disks {
-		if a.Device && errors.Is(a.present(), errGone) {
+		if a.Device && a.Volume == "" && errors.Is(a.present(), errGone) {
 			if err := a.mount(ctx, "UUID="+a.ID); err != nil {
 				log.Error("failed to mount disk", "disk", a.Name, "err", err)
 			}
@@ -131,6 +136,7 @@ func (d *Disks) open(a diskEntry) *Disk {
 	return disk
 }
 
+// register makes a disk visible, in place of a missing one with the same name.
 func (d *Disks) register(disk *Disk) {
 	disk.peerLatency = func() (least time.Duration) {
 		for _, other := range d.All() {
@@ -142,7 +148,12 @@ func (d *Disks) register(disk *Disk) {
 		}
 		return least
 	}
-	d.set(append(d.All(), disk))
+	all := d.All()
+	if i := slices.IndexFunc(all, func(old *Disk) bool { return old.Name() == disk.Name() }); i >= 0 {
+		d.set(slices.Replace(all, i, i+1, disk))
+	} else {
+		d.set(append(all, disk))
+	}
 }
 
 func (d *Disks) set(all []*Disk) {

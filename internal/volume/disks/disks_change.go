@@ -21,6 +21,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
@@ -64,7 +65,7 @@ func (d *Disks) Inspect(ctx context.Context, path string) (found *argonv1.AddDis
 	case found.GetLabel() != nil:
 		found.Found = fmt.Sprintf("an Argon disk of %s with %s",
 			humanize.IBytes(uint64(size)), english.Plural(len(found.GetReplicas()), "replica", ""))
-	case size < minDiskBytes:
+	case size < minDiskBytes-luks.HeaderBytes:
 		return nil, fmt.Errorf("size %s is below the minimum disk size of %s", humanize.IBytes(uint64(size)), humanize.IBytes(minDiskBytes))
 	case device:
 		found.Found, found.Formats = "an empty device of "+humanize.IBytes(uint64(size)), true
@@ -117,7 +118,7 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	label := found.GetLabel()
 	a := diskEntry{
 		Name: d.nameFor(label, recorded), Root: path, ID: cmp.Or(label.GetId(), uuid.NewString()),
-		Class: cmp.Or(class, label.GetClass()),
+		Class: cmp.Or(class, label.GetClass()), Volume: luks.OpenedAt(path),
 	}
 	if slices.ContainsFunc(d.All(), func(disk *Disk) bool { return disk.entry.ID == a.ID && disk.used }) {
 		return nil, fmt.Errorf("the disk has the same ID as disk %s, which has been in use since this server started: "+
@@ -133,7 +134,6 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 	}
 	disk := d.open(a)
 	use(disk)
-	d.set(slices.DeleteFunc(d.All(), func(old *Disk) bool { return old.entry.ID == a.ID }))
 	d.register(disk)
 	if disk.Missing() {
 		return nil, fmt.Errorf("disk %s cannot be used: %s", a.Name, disk.State().GetProblem())
@@ -182,8 +182,13 @@ func (d *Disks) saveEntry(a diskEntry) error {
 	if err := d.writeLabel(a); err != nil {
 		return err
 	}
+	return d.listEntry(a)
+}
+
+// listEntry is like saveEntry, but does not touch the disk.
+func (d *Disks) listEntry(a diskEntry) error {
 	others := slices.DeleteFunc(slices.Clone(d.list.Disks), func(old diskEntry) bool { return old.ID == a.ID })
-	return d.write(diskList{max(d.list.Count, diskNumber(a.Name)), append(others, a)})
+	return d.write(diskList{max(d.list.Count, diskNumber(a.Name)), append(others, a), d.list.Discarded})
 }
 
 // nameFor returns the name that the disk previously had on this server. For a new disk, it returns
@@ -243,10 +248,12 @@ func writeFileDurably(path string, data []byte) error {
 	return layer.OS{}.SyncDir(filepath.Dir(dir))
 }
 
-// Remove deletes a disk from the server's disk list. It then calls the given callback and releases
-// the disk. An unhealthy disk may never respond, so for such a disk the callback and the release
+// Remove calls the given callback, releases a disk, and deletes it from the server's disk list. An encrypted disk is
+// erased unless it holds replicas.
+//
+// An unhealthy disk may never respond, so for such a disk the callback and the release
 // run in the background.
-func (d *Disks) Remove(name string, end func()) error {
+func (d *Disks) Remove(name string, holdsReplicas bool, end func()) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
 	all := d.All()
@@ -255,11 +262,11 @@ func (d *Disks) Remove(name string, end func()) error {
 		return nil
 	}
 	disk := all[i]
-	err := d.write(diskList{
-		d.list.Count, slices.DeleteFunc(slices.Clone(d.list.Disks), func(a diskEntry) bool { return a.Name == name }),
-	})
-	if err != nil {
-		return err
+	list := d.list
+	list.Disks = slices.DeleteFunc(slices.Clone(list.Disks), func(a diskEntry) bool { return a.Name == name })
+	discard := disk.entry.Volume != "" && !holdsReplicas && !disk.hasReplicaFiles()
+	if discard {
+		list.Discarded = append(slices.Clip(list.Discarded), disk.entry.Volume)
 	}
 	release := func() {
 		// Releasing a directory deletes its label file, so do not release a directory that another
@@ -267,11 +274,17 @@ func (d *Disks) Remove(name string, end func()) error {
 		if end(); disk.entry.Device || disk.used {
 			disk.entry.release()
 		}
+		if discard && disk.used {
+			d.erase(disk)
+		}
 	}
 	if record.DiskHealthy(disk.State()) {
 		release()
 	} else {
 		go release()
+	}
+	if err := d.write(list); err != nil {
+		return err
 	}
 	d.set(slices.Delete(all, i, i+1))
 	return nil

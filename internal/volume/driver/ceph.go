@@ -212,3 +212,7 @@ func (s cephStore) AttachBlocker(st *catalog.State, v *catalogv1.Volume, serverI
 	}
 	return s.StartBlocker(st, v)
 }
+
+// UnknownClient replaces the recorded address of an image's client when the record may be outdated.
+// Every client that has the image open or locked is then fenced.
+const UnknownClient = "unknown"

@@ -100,7 +100,10 @@ func (p Deployment) DiskViews(s *argonv1.Server) (views []*argonv1.DiskView) {
 		views = append(views, &argonv1.DiskView{
 			Server: s.GetMeta().GetName(), Store: p.Name(), Phase: d.GetPhase(),
 			WaitingFor: d.GetWaitingFor(),
-			Disk:       &argonv1.Disk{Name: name, Id: d.GetUuid(), Path: d.GetPath(), Leaving: d.GetLeaving(), Problem: problem},
+			Disk: &argonv1.Disk{
+				Name: name, Id: d.GetUuid(), Path: d.GetPath(), Leaving: d.GetLeaving(), Problem: problem,
+				Encrypted: d.GetKeyId() != "", KeyId: d.GetKeyId(),
+			},
 			Usage: &argonv1.DiskUsage{
 				Name: name, TotalBytes: d.GetSizeBytes(),
 				FreeBytes: d.GetSizeBytes() - min(d.GetSizeBytes(), d.GetUsedBytes()),
@@ -137,6 +140,9 @@ func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
 	slices.SortFunc(list, netip.Addr.Compare)
 	return slices.Compact(list)
 }
+
+// StoreEncrypted reports whether Argon has deployed a store and has encrypted all of its disks.
+func StoreEncrypted(s *catalogv1.Store) bool { return cephrecord.Encrypted(s) }
 
 // StoreWithKey returns the store whose key is in the named secret, or nil.
 func StoreWithKey(st *catalog.State, secret string) *catalogv1.Store {

@@ -68,6 +68,13 @@ func CancelMove(v *catalogv1.Volume, now time.Time) {
 	v.Move, v.DesiredReplicas = nil, ReplicasOf(v)
 }
 
+// AssumeMoved completes a move to Ceph that finished after the record was saved. Any server may have used the image since.
+func AssumeMoved(v *catalogv1.Volume, now time.Time) {
+	target := record.RBDImageIn(v, v.GetMove().GetStore())
+	target.State, target.Client = argonv1.RbdImageState_RBD_IMAGE_STATE_READY, UnknownClient
+	CompleteMove(v, now)
+}
+
 // CompleteMove makes the target the volume's store and discards the source. The target is a full copy,
 // so the volume no longer has a base.
 func CompleteMove(v *catalogv1.Volume, now time.Time) {

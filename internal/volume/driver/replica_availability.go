@@ -1,9 +1,12 @@
 package driver
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -28,6 +31,10 @@ func (replicaStore) Created(st *catalog.State, v *catalogv1.Volume) bool {
 // Unavailable implements Driver.
 func (replicaStore) Unavailable(st *catalog.State, v *catalogv1.Volume) string {
 	switch {
+	case v.GetRecovery().GetObstacle() != nil:
+		return "is unavailable: " + v.GetRecovery().GetObstacle().GetText()
+	case v.GetRecovery() != nil:
+		return record.AwaitsRecovery
 	case !record.AnyInSync(v):
 		return "has no replica in sync"
 	case !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return record.InSync(r) && alive(st, r.GetServerId()) }):
@@ -38,6 +45,9 @@ func (replicaStore) Unavailable(st *catalog.State, v *catalogv1.Volume) string {
 
 // StartBlocker implements Driver.
 func (replicaStore) StartBlocker(st *catalog.State, v *catalogv1.Volume) string {
+	if v.GetRecovery() != nil {
+		return recoveryBlocker(v)
+	}
 	if awaitsReplica(st, v) {
 		return fmt.Sprintf("volume %s is still being created", v.GetMeta().GetName())
 	}
@@ -62,6 +72,15 @@ func (replicaStore) StartBlocker(st *catalog.State, v *catalogv1.Volume) string 
 	return ""
 }
 
+// recoveryAdvice describes why a volume's record has not been rebuilt yet.
+func recoveryAdvice(v *catalogv1.Volume) *argonv1.Hint {
+	return cmp.Or(proto.CloneOf(v.GetRecovery().GetObstacle()), record.Hint("it "+record.AwaitsRecovery))
+}
+
+func recoveryBlocker(v *catalogv1.Volume) string {
+	return fmt.Sprintf("volume %s is unavailable: %s", v.GetMeta().GetName(), recoveryAdvice(v).GetText())
+}
+
 // awaitsReplica reports whether the first attachment of a volume should wait for a replica that is
 // still being created. The attachment waits if the replica's server is alive and already has the
 // volume's base. Such a replica is created quickly, and attaching the volume first would delay its
@@ -81,6 +100,9 @@ func awaitsReplica(st *catalog.State, v *catalogv1.Volume) bool {
 // AttachBlocker implements Driver.
 func (replicaStore) AttachBlocker(st *catalog.State, v *catalogv1.Volume, serverID string) string {
 	name := v.GetMeta().GetName()
+	if v.GetRecovery() != nil {
+		return recoveryBlocker(v)
+	}
 	if !record.AnyInSync(v) {
 		return fmt.Sprintf("volume %s has no in-sync replica yet", name)
 	}

@@ -31,14 +31,16 @@ func (p Pass) mustEvacuate(v *catalogv1.Volume, r *argonv1.Replica) bool {
 	return Evacuated(s) || record.Misplaced(s, v, r)
 }
 
-// working reports whether a replica's server is alive and its disk is usable.
+// working reports whether a replica's server is alive and can read it.
 func (p Pass) working(r *argonv1.Replica) bool {
-	return alive(p.State, r.GetServerId()) && !p.badDisk(r)
+	return alive(p.State, r.GetServerId()) && !record.Unreadable(p.State.Servers.Get(r.GetServerId()), r)
 }
 
-// badDisk reports whether a replica is on an unusable disk.
-func (p Pass) badDisk(r *argonv1.Replica) bool {
-	return record.OnBadDisk(p.State.Servers.Get(r.GetServerId()), r)
+// HasSpare reports whether a replica other than r is in sync, and its server is alive and can read it.
+func HasSpare(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) bool {
+	return slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
+		return o != r && record.InSync(o) && Pass{State: st}.working(o)
+	})
 }
 
 // Evacuated reports whether replicas and image copies must be moved off a server. They must if the

@@ -35,7 +35,7 @@ func Impaired(health argonv1.VolumeHealth) bool {
 // Health implements Driver.
 func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argonv1.VolumeHealth, advice *argonv1.Hint) {
 	var set int
-	var good, away, bad, gone, behind, making []string
+	var good, away, bad, missing, gone, behind, making []string
 	for _, r := range v.GetReplicas() {
 		server := serverName(st, r.GetServerId())
 		up := alive(st, r.GetServerId())
@@ -47,6 +47,8 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 				away = append(away, server)
 			case record.OnBadDisk(st.Servers.Get(r.GetServerId()), r):
 				bad = append(bad, server)
+			case record.Missing(r):
+				missing = append(missing, server)
 			case !slices.Contains(good, server): // two replicas on one server fail together
 				good = append(good, server)
 			}
@@ -66,11 +68,17 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 		return beingRemoved, removalAdvice(st, v)
 	case lostLocalVolumeAdvice(st, v) != nil:
 		return unavailable, lostLocalVolumeAdvice(st, v)
+	case v.GetRecovery() != nil:
+		return unavailable, recoveryAdvice(v)
 	case set == 0 && v.GetEpoch() == 0:
 		return beingCreated, creatingAdvice(st, v, making)
 	case set == 0:
 		return unavailable, record.Hint("no replica is in sync",
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", name, "stale"))
+	case len(missing) > 0 && alive == 0:
+		return unavailable, missingAdvice(v, missing, away)
+	case len(missing) > 0:
+		return degraded, missingAdvice(v, missing, away)
 	case alive == 0 && len(bad) > 0:
 		return degraded, record.Hintf("in sync only on %s, whose disk failed or is missing: "+
 			"repair or reconnect that disk; it holds the only current data",
@@ -97,6 +105,19 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 	return degraded, record.Hintf("%d of %d replicas: add servers with free disk", set, wanted)
 }
 
+// missingAdvice takes the names of the servers whose in-sync replicas are missing, and of those that are down.
+func missingAdvice(v *catalogv1.Volume, missing, away []string) *argonv1.Hint {
+	problem := "the files of the in-sync replica on " + strings.Join(missing, ", ") + " are missing or damaged: "
+	switch {
+	case len(away) > 0:
+		return record.Hint(problem + "start server " + strings.Join(away, ", "))
+	case len(missing) == len(v.GetReplicas()):
+		return record.Hint(problem + "see that server's log, or restore a backup")
+	}
+	return record.Hint(problem+"see that server's log, promote another replica, or restore a backup",
+		remedy(argonv1.RemedyAction_REMEDY_ACTION_PROMOTE, "volume", v.GetMeta().GetName(), ""))
+}
+
 // lostLocalVolumeAdvice returns advice for a local volume whose server has been removed, or nil if
 // the server still exists.
 func lostLocalVolumeAdvice(st *catalog.State, v *catalogv1.Volume) *argonv1.Hint {
@@ -118,6 +139,11 @@ func creatingAdvice(st *catalog.State, v *catalogv1.Volume, making []string) *ar
 	return record.Hint("being created on " + strings.Join(making, ", "))
 }
 
+// differingRegions returns the number of regions in which the last scrub found intact replicas that differ.
+func differingRegions(v *catalogv1.Volume) int {
+	return int(v.GetScrub().GetUnresolved()) - int(v.GetScrub().GetLost())
+}
+
 // DamageAdvice describes the data of a volume that cannot be repaired, or returns nil if none is known.
 func DamageAdvice(v *catalogv1.Volume) *argonv1.Hint {
 	const maxListed = 4
@@ -132,14 +158,15 @@ func DamageAdvice(v *catalogv1.Volume) *argonv1.Hint {
 	if len(places) > maxListed {
 		places = append(places[:maxListed], "and others")
 	}
-	switch s := v.GetScrub(); {
+	switch {
 	case v.GetRemoving():
 	case len(places) > 0:
 		return record.Hintf("bytes %s are corrupt on every in-sync replica and cannot be read: "+
 			"overwrite them or restore a backup, and remove damaged snapshots", strings.Join(places, ", "))
-	case s.GetUnresolved() > s.GetLost():
-		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct",
-			english.Plural(int(s.GetUnresolved()-s.GetLost()), "region", "")),
+	case differingRegions(v) > 0:
+		return record.Hint(fmt.Sprintf("the last scrub found %s that differ between replicas, and cannot determine which is correct; "+
+			"all replicas are kept until a scrub finds no difference",
+			english.Plural(differingRegions(v), "region", "")),
 			remedy(argonv1.RemedyAction_REMEDY_ACTION_LIST_EVENTS, "volume", v.GetMeta().GetName(), "scrub"))
 	}
 	return nil
@@ -231,13 +258,21 @@ func describePendingMove(st *catalog.State, r *argonv1.Replica) *argonv1.Hint {
 		r.GetId(), record.DiskOf(r), serverName(st, r.GetServerId()))
 }
 
+// Exposed reports whether a volume requires encryption, and a replica has yet to leave a plain disk.
+func Exposed(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) bool {
+	disk := record.Disk(st.Servers.Get(r.GetServerId()), record.DiskOf(r))
+	return v.GetStorage().GetEncrypted() && !record.AwaitsDisk(r) && !record.BeingRemoved(r) && !disk.GetEncrypted()
+}
+
 // placeWarnings warns about two kinds of misplaced replica. One is a replica on a server that lacks
-// the required labels. The other is a replica that cannot move until the operator moves or flattens
+// the required labels, or on a disk that lacks the required encryption.
+// The other is a replica that cannot move until the operator moves or flattens
 // the clones that depend on it. Other pending moves need no warning.
 func placeWarnings(st *catalog.State, v *catalogv1.Volume) []*argonv1.Hint {
 	why := CloneBlocker(st, v)
 	for _, r := range v.GetReplicas() {
-		if s := st.Servers.Get(r.GetServerId()); why == nil && s != nil && !record.BeingRemoved(r) && !record.MayHold(s, v.GetStorage()) {
+		s := st.Servers.Get(r.GetServerId())
+		if why == nil && s != nil && !record.BeingRemoved(r) && (Exposed(st, v, r) || !record.MayHold(s, v.GetStorage())) {
 			why = describePendingMove(st, r)
 		}
 	}

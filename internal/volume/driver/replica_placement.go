@@ -159,7 +159,7 @@ func (p Pass) replace(v *catalogv1.Volume) []*argonv1.Event {
 				why = "is being rebalanced"
 			case p.LostPastGrace(from):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has been lost for longer than the grace period"
-			case p.badDisk(given[i]):
+			case record.OnBadDisk(p.State.Servers.Get(from), given[i]):
 				severity, why = argonv1.Severity_SEVERITY_WARNING, "has a failed disk"
 			case !Evacuated(p.State.Servers.Get(from)):
 				why = "may not store this volume on disk " + record.DiskOf(given[i])
@@ -206,7 +206,7 @@ func (p Pass) dropSurplus(v *catalogv1.Volume) {
 				continue
 			}
 			all = append(all, r)
-			if record.InSync(r) && alive(p.State, r.GetServerId()) && !p.needsReplacement(v, r) {
+			if record.InSync(r) && p.working(r) && !p.needsReplacement(v, r) {
 				good = append(good, r)
 			}
 		}
@@ -214,8 +214,10 @@ func (p Pass) dropSurplus(v *catalogv1.Volume) {
 			return
 		}
 		spare := slices.DeleteFunc(slices.Clone(all), func(r *argonv1.Replica) bool {
-			needed := len(good) == int(v.GetDesiredReplicas()) && slices.Contains(good, r)
-			return needed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.hasDependents(v, r)
+			// A pending scrub may need any of them to repair the others (D2).
+			needed := (len(good) == int(v.GetDesiredReplicas()) || record.ScrubPending(v)) && slices.Contains(good, r)
+			disputed := differingRegions(v) > 0 && record.InSync(r) && alive(p.State, r.GetServerId())
+			return needed || disputed || !p.mayLeave(v, r) && !p.mayRetire(v, r, good) || p.hasDependents(v, r)
 		})
 		if len(spare) == 0 {
 			return
@@ -289,10 +291,7 @@ func (p Pass) mayLeave(v *catalogv1.Volume, r *argonv1.Replica) bool {
 		return true
 	}
 	atRest := v.GetAttachment() == nil && record.Clean(v)
-	another := slices.ContainsFunc(v.GetReplicas(), func(o *argonv1.Replica) bool {
-		return o != r && record.InSync(o) && p.working(o)
-	})
-	return atRest && another
+	return atRest && HasSpare(p.State, v, r)
 }
 
 func (p Pass) setReplica(r *argonv1.Replica, state argonv1.ReplicaState, reason string) {

@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -48,25 +49,46 @@ func StoreName(v *catalogv1.Volume) string {
 // SelectStore returns the name of the store for a new volume. Replica counts and placement
 // constraints exist only in the mirror, so they take precedence over the cluster's default store.
 func SelectStore(st *catalog.State, want *argonv1.Storage, replicas uint32) string {
-	if replicas != 0 || Constraints(want) != nil {
-		return cmp.Or(want.GetStore(), MirrorName)
+	store := st.Cluster.GetSettings().GetDefaultStore()
+	if replicas != 0 || MirrorOnly(want) || want.GetEncrypted() && !cephrecord.Encrypted(catalog.Named(&st.Stores, store)) {
+		store = MirrorName
 	}
-	return cmp.Or(want.GetStore(), st.Cluster.GetSettings().GetDefaultStore(), MirrorName)
+	return cmp.Or(want.GetStore(), store, MirrorName)
+}
+
+// MirrorOnly reports whether a request has constraints that only the mirror supports.
+func MirrorOnly(want *argonv1.Storage) bool {
+	return want.GetClass() != "" || len(want.GetServerLabels()) > 0
 }
 
 // Constraints returns a copy of a request's placement constraints without the store, or nil if there
 // are none.
 func Constraints(want *argonv1.Storage) *argonv1.Storage {
-	if want.GetClass() == "" && len(want.GetServerLabels()) == 0 {
+	if !MirrorOnly(want) && !want.GetEncrypted() {
 		return nil
 	}
-	return &argonv1.Storage{Class: want.GetClass(), ServerLabels: maps.Clone(want.GetServerLabels())}
+	return &argonv1.Storage{Class: want.GetClass(), ServerLabels: maps.Clone(want.GetServerLabels()), Encrypted: want.GetEncrypted()}
+}
+
+// WithProjectRules returns a request with the constraints that the selected project imposes. It does not modify want.
+func WithProjectRules(st *catalog.State, want *argonv1.Storage) *argonv1.Storage {
+	return EncryptedIf(st.ProjectByKey(st.Project()).GetSpec().GetRequireEncryption(), want)
+}
+
+// EncryptedIf returns a request that also requires encryption if the condition holds. It does not modify want.
+func EncryptedIf(condition bool, want *argonv1.Storage) *argonv1.Storage {
+	if !condition {
+		return want
+	}
+	required := &argonv1.Storage{Encrypted: true}
+	proto.Merge(required, want)
+	return required
 }
 
 // StorageOf returns the request that places a new volume like v, given v's replica count.
 func StorageOf(v *catalogv1.Volume) *argonv1.Storage {
 	if record.External(v) {
-		return &argonv1.Storage{Store: v.GetStoreName()}
+		return &argonv1.Storage{Store: v.GetStoreName(), Encrypted: v.GetStorage().GetEncrypted()}
 	}
 	return v.GetStorage()
 }
@@ -82,8 +104,9 @@ func ReplicasOf(v *catalogv1.Volume) uint32 {
 
 // Satisfies reports whether a volume has the store and the constraints that a request sets.
 func Satisfies(v *catalogv1.Volume, want *argonv1.Storage) bool {
-	constraints := Constraints(want)
-	return (want.GetStore() == "" || want.GetStore() == StoreName(v)) && (constraints == nil || proto.Equal(constraints, v.GetStorage()))
+	has := v.GetStorage()
+	return (want.GetStore() == "" || want.GetStore() == StoreName(v)) && (!want.GetEncrypted() || has.GetEncrypted()) &&
+		(!MirrorOnly(want) || want.GetClass() == has.GetClass() && maps.Equal(want.GetServerLabels(), has.GetServerLabels()))
 }
 
 // ClientRequirement says what a server needs for volumes in Ceph.

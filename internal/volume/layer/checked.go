@@ -33,6 +33,9 @@ const (
 //
 // A killed process or a full disk therefore leaves no false mismatch. A power failure does, because the two files
 // reach the disk independently. recover.go deals with that.
+//
+// A page that fails its check is condemned: its second checksum becomes the complement of that of the wrong data. The page
+// then stays unreadable even if a power failure makes its region unverified, unless it has changed.
 type checkedFile struct {
 	data, sums File
 	page       int64  // bytes per checksum
@@ -56,6 +59,8 @@ type checkedFile struct {
 
 	reporting sync.Mutex
 	reported  map[int64]bool // offsets of pages
+
+	condemned atomic.Bool // a page was condemned since the last syncCondemned
 
 	syncing sync.Mutex
 	syncErr error // sticky, because the kernel reports a writeback error only once
@@ -93,6 +98,11 @@ func (l sumList) set(i int, current, next uint32) {
 func (l sumList) has(i int, sum uint32) bool {
 	current, next := l.at(i)
 	return sum == current || sum == next
+}
+
+func (l sumList) condemns(i int, sum uint32) bool {
+	current, next := l.at(i)
+	return next == ^sum && current != next && current != sum
 }
 
 // entries returns the range of the checksum file that covers a range of the data.
@@ -134,13 +144,19 @@ func (c *checkedFile) lock(off int64) *sync.Mutex {
 	return mu
 }
 
+// align splits a range into its whole pages and the parts before and after them. Each can be empty.
+func (c *checkedFile) align(s span) (head, pages, tail span) {
+	first := min(s.to, (s.from+c.page-1)/c.page*c.page)
+	last := max(first, s.to/c.page*c.page)
+	return span{s.from, first}, span{first, last}, span{last, s.to}
+}
+
 // parts splits a range so that each part is either less than a page, or whole pages of one stripe.
 func (c *checkedFile) parts(s span) iter.Seq[span] {
 	return func(yield func(span) bool) {
 		for stripe := range s.split(c.page * stripePages) {
-			first := min(stripe.to, (stripe.from+c.page-1)/c.page*c.page)
-			last := max(first, stripe.to/c.page*c.page)
-			for _, part := range [...]span{{stripe.from, first}, {first, last}, {last, stripe.to}} {
+			head, pages, tail := c.align(stripe)
+			for _, part := range [...]span{head, pages, tail} {
 				if part.len() > 0 && !yield(part) {
 					return
 				}
@@ -153,7 +169,8 @@ func (c *checkedFile) parts(s span) iter.Seq[span] {
 func (c *checkedFile) matches(p []byte, off int64, sums sumList) bool {
 	for i := range sums.len() {
 		at := int64(i) * c.page
-		if !sums.has(i, c.sum(p[at:min(at+c.page, int64(len(p)))])) && !c.isUnverified(off+at) {
+		sum := c.sum(p[at:min(at+c.page, int64(len(p)))])
+		if !sums.has(i, sum) && (sums.condemns(i, sum) || !c.isUnverified(off+at)) {
 			return false
 		}
 	}
@@ -187,8 +204,26 @@ func (c *checkedFile) readPage(off int64) (p dataPage, err error) {
 	}
 	if p.intact = c.matches(p.data, p.from, p.sums); !p.intact {
 		c.report(p.from)
+		c.condemn(p)
 	}
 	return p, nil
+}
+
+// condemn ignores errors, because the page is unreadable anyway. An image has no marker, and is never unverified.
+func (c *checkedFile) condemn(p dataPage) {
+	if current, next := p.sums.at(0); current == next && c.marker != nil {
+		c.settled.remove(c.stripeOf(p.from))
+		p.sums.set(0, current, ^c.sum(p.data))
+		_ = c.writeSums(p.span, p.sums)
+		c.condemned.Store(true)
+	}
+}
+
+// syncCondemned makes the work of condemn durable. The next checkpoint reports a failure.
+func (c *checkedFile) syncCondemned() {
+	if c.condemned.Swap(false) {
+		_ = c.syncSums()
+	}
 }
 
 // load reads whole pages into p, and returns their entries.

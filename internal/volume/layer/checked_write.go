@@ -26,6 +26,23 @@ func (c *checkedFile) put(s span, p []byte, thin bool) error {
 func (c *checkedFile) punch(s span) error {
 	c.punching.RLock()
 	defer c.punching.RUnlock()
+	// Even the checksum 0 can change when a part of its page is zeroed.
+	head, pages, tail := c.align(s)
+	for _, part := range []span{head, tail} {
+		if part.len() == 0 {
+			continue
+		}
+		if err := c.putPart(part, nil, false); err != nil {
+			return err
+		}
+	}
+	if pages.len() == 0 {
+		return nil
+	}
+	return c.punchPages(pages)
+}
+
+func (c *checkedFile) punchPages(s span) error {
 	done := s.from
 	punchUpTo := func(end int64) error {
 		if end == done {
@@ -100,9 +117,10 @@ func (c *checkedFile) announce(s span, after sumList) error {
 	if err != nil {
 		return err
 	}
+	condemned := false
 	for i := range after.len() {
 		current, next := during.at(i)
-		if current != next { // An earlier write was interrupted, so only the data shows which checksum applies.
+		if current != next { // Only the data shows which checksum applies.
 			page, err := c.readPage(s.from + int64(i)*c.page)
 			if err != nil {
 				return err
@@ -110,11 +128,15 @@ func (c *checkedFile) announce(s span, after sumList) error {
 			if c.sum(page.data) == next {
 				current = next
 			}
+			condemned = condemned || !page.intact
 		}
 		next, _ = after.at(i)
 		during.set(i, current, next)
 	}
-	return c.writeSums(s, during)
+	if err := c.writeSums(s, during); err != nil || !condemned {
+		return err
+	}
+	return c.syncSums() // The new data may equal the condemned data.
 }
 
 // isSettled reports whether the stripe at an offset is known to have no interrupted write. The caller must hold its lock.
@@ -199,7 +221,8 @@ func (c *checkedFile) repair(s span, p []byte, ifRecorded bool) (changed bool, _
 		return false, err
 	}
 	// The checksum 0 proves nothing, because a wiped checksum file has it too.
-	if ifRecorded && (page.intact || s != page.span || c.sum(p) == 0 || !slices.Equal(page.sums, c.compute(s, p))) {
+	recorded, _ := page.sums.at(0)
+	if ifRecorded && (!page.sums.condemns(0, c.sum(page.data)) || s != page.span || recorded == 0 || recorded != c.sum(p)) {
 		return false, nil
 	}
 	if !page.intact {
@@ -215,7 +238,8 @@ func (c *checkedFile) repair(s span, p []byte, ifRecorded bool) (changed bool, _
 	return true, err
 }
 
-// recompute accepts the content of whole pages, and stores their checksums. It returns the number of bytes read.
+// recompute accepts the content of whole pages that are not condemned, and stores their checksums. It returns the number
+// of bytes read.
 func (c *checkedFile) recompute(s span) (read int64, _ error) {
 	for part := range s.split(c.page * stripePages) {
 		n, err := c.recomputeStripe(part)
@@ -239,7 +263,14 @@ func (c *checkedFile) recomputeStripe(s span) (read int64, _ error) {
 		p = make([]byte, s.len())
 	}
 	stored, err := c.load(p, s)
-	if sums := c.compute(s, p); err == nil && !slices.Equal(stored, sums) {
+	sums := c.compute(s, p)
+	for i := range stored.len() {
+		if sum, _ := sums.at(i); stored.condemns(i, sum) {
+			current, next := stored.at(i)
+			sums.set(i, current, next)
+		}
+	}
+	if err == nil && !slices.Equal(stored, sums) {
 		err = c.writeSums(s, sums)
 	}
 	return int64(len(p)), err

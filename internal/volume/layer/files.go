@@ -13,10 +13,16 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-const superblockName = "superblock"
+const (
+	superblockName = "superblock"
+	// sumsSentinel is an empty file. It tells the loss of the only checksum file from an earlier version's cleanup, which
+	// deletes both.
+	sumsSentinel = "sentinel" + sumsSuffix
+	sumsSuffix   = ".sums"
+)
 
 func dataName(layer uint32) string  { return fmt.Sprintf("layer-%08d.data", layer) }
-func sumsName(layer uint32) string  { return fmt.Sprintf("layer-%08d.sums", layer) }
+func sumsName(layer uint32) string  { return fmt.Sprintf("layer-%08d", layer) + sumsSuffix }
 func tableName(layer uint32) string { return fmt.Sprintf("layer-%08d.table", layer) }
 
 // Files is an open replica directory.
@@ -289,12 +295,11 @@ func (f *Files) openLayer(sb Superblock, e Entry) (*layerFiles, error) {
 	if err != nil {
 		return nil, errors.Join(err, data.Close())
 	}
-	g := newGeometry(sb.Size, sb.RegionSize)
-	sums, err := openSumsFile(f.fs, path.Join(f.dir, sumsName(e.Number)), sumsSize(g.size, g.page()))
+	sums, err := f.openLayerSums(e.Number)
 	if err != nil {
 		return nil, errors.Join(err, data.Close(), file.Close())
 	}
-	l := f.newLayer(g, data, sums, file)
+	l := f.newLayer(f.geometry(), data, sums, file)
 	last := make([]byte, 1)
 	if _, err := data.ReadAt(last, int64(sb.Size)-1); err != nil {
 		return nil, errors.Join(fmt.Errorf("data file of layer %d is shorter than %d bytes: %w", e.Number, sb.Size, err), l.close())
@@ -357,7 +362,7 @@ func (f *Files) removeOld() error {
 	if err != nil {
 		return fmt.Errorf("open replica %s: %w", f.dir, err)
 	}
-	keep := map[string]bool{superblockName: true}
+	keep := map[string]bool{superblockName: true, sumsSentinel: true}
 	for _, e := range f.sb.Load().Layers {
 		keep[dataName(e.Number)], keep[tableName(e.Number)] = true, true
 		keep[sumsName(e.Number)] = true
@@ -449,8 +454,10 @@ func (f *Files) write(sb Superblock) error {
 	if err := f.block.Sync(); err != nil {
 		return err
 	}
-	_, err = f.block.WriteAt(b, int64(1-sb.Sequence%2)*BlockSize)
-	return permanent(err)
+	if _, err = f.block.WriteAt(b, int64(1-sb.Sequence%2)*BlockSize); IsFull(err) {
+		return nil // The update has taken effect. On a copy-on-write file system, even this write needs space.
+	}
+	return err
 }
 
 // replace installs a new chain.

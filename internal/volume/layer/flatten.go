@@ -1,8 +1,11 @@
 package layer
 
 import (
+	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/argon-cluster/argon/internal/volume"
 )
 
 // Based reports whether the replica has a base.
@@ -112,6 +115,9 @@ func (f *Files) copyDown(c *chain, spans []span) error {
 	}
 	for _, s := range spans { // Unlike a copy, the base can still be repaired.
 		if err := readAll(c.base.extents, c.base.readAt, s); err != nil {
+			if errors.Is(err, volume.ErrDamaged) {
+				f.needsScrub.Store(true) // The scrub reports why flattening waits.
+			}
 			return err
 		}
 	}

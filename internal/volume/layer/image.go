@@ -9,7 +9,7 @@ import (
 )
 
 // ImageSumsSuffix is appended to the name of an image file to form the name of its checksum file.
-const ImageSumsSuffix = ".sums"
+const ImageSumsSuffix = sumsSuffix
 
 // WriteImageSums durably stores the checksums of the image file called name in the file called sumsName.
 func WriteImageSums(fsys FS, name, sumsName string) error {

@@ -236,7 +236,7 @@ func TestDataOnARealDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	names, err := filepath.Glob(filepath.Join(dir, "*"))
-	if err != nil || len(names) != 4 {
+	if err != nil || len(names) != 5 {
 		t.Errorf("%v, %v", names, err)
 	}
 	// An externally truncated data file is rejected.

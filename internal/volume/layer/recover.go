@@ -65,16 +65,21 @@ type sumTracker struct {
 // allRecomputed is the value of sumTracker.next once all checksums are valid.
 const allRecomputed = math.MaxInt64
 
-// openSums starts tracking the checksums of a replica that is being opened, and returns their state. A replica that lacks
-// a checksum file gets new checksums throughout.
+// openSums starts tracking the checksums of a replica that is being opened, and returns their state. A replica without
+// checksum files gets new checksums throughout.
 func (f *Files) openSums() (SumState, error) {
 	names, err := f.fs.ReadDir(f.dir)
 	if err != nil {
 		return SumState{}, err
 	}
-	missing := slices.ContainsFunc(f.sb.Load().Layers, func(e Entry) bool { return !slices.Contains(names, sumsName(e.Number)) })
-	if missing && f.sb.Load().Sums != (SumState{}) {
+	hasSums := slices.ContainsFunc(names, func(name string) bool { return path.Ext(name) == sumsSuffix })
+	if !hasSums && f.sb.Load().Sums != (SumState{}) {
 		err = f.Update(func(sb *Superblock) { sb.Sums = SumState{} })
+	}
+	if err == nil && !slices.Contains(names, sumsSentinel) {
+		if file, err := openSumsFile(f.fs, path.Join(f.dir, sumsSentinel), 0); err == nil { // A full disk must stay readable.
+			_ = file.Close()
+		}
 	}
 	sb := f.Superblock()
 	sb.RecordBoot(f.boot)
@@ -85,6 +90,26 @@ func (f *Files) openSums() (SumState, error) {
 	}
 	return sb.Sums, err
 }
+
+// openLayerSums opens a layer's checksum file. It replaces a lost file only if the replica has no checksums yet, because
+// new checksums would vouch for damaged data.
+func (f *Files) openLayerSums(layer uint32) (File, error) {
+	name, size := path.Join(f.dir, sumsName(layer)), sumsSize(f.Size(), f.geometry().page())
+	if f.sb.Load().Sums == (SumState{}) {
+		return openSumsFile(f.fs, name, size)
+	}
+	file, actual, err := openSized(f.fs, name)
+	if err == nil && actual < size {
+		return nil, errors.Join(ErrLostSums, file.Close())
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, ErrLostSums
+	}
+	return file, err
+}
+
+// ErrLostSums means that data which had checksums can no longer be verified.
+var ErrLostSums = errors.New("a checksum file is missing or truncated")
 
 // openSumsFile opens a checksum file. It creates or extends the file if necessary.
 func openSumsFile(fsys FS, name string, size int64) (File, error) {

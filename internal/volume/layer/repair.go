@@ -34,9 +34,13 @@ func (f *Files) withSlots(_, _ int64, use func(c *chain, slot func(block int64) 
 	return use(c, c.slot)
 }
 
-// Salvage fills p with the content at off, and puts the volume's wire.Marker in place of each damaged sector.
+// Salvage fills p with the content at off, and puts the volume's wire.Marker in place of each damaged sector. Those
+// sectors stay unreadable after a power failure.
 func (f *Files) Salvage(c Content, p []byte, off int64) error {
 	_, err := f.salvage(c.read, p, off)
+	for _, l := range f.chain.Load().layers {
+		l.data.syncCondemned()
+	}
 	return err
 }
 

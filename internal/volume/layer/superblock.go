@@ -52,6 +52,9 @@ type Superblock struct {
 	Base     BaseRef
 	BaseSize uint64
 	Sums     SumState
+	// Roster is the last roster that a primary sent, and RosterIncarnation the replica's incarnation at that time.
+	Roster            wire.Roster
+	RosterIncarnation uint64
 }
 
 // RecordBoot records the boot in which the replica is being opened, and reports whether it was last
@@ -108,6 +111,9 @@ const (
 	offEntries, entrySize, offSum   = 256, 28, BlockSize - 4
 	offSumsValid, offSumsLayers     = 94, 95
 	offSumsBefore, offTableWrites   = 3840, 3848
+	offRosterGen, offRosterMask     = 3856, 3864
+	offRosterNewest, offRollback    = 3872, 3876
+	offRosterIncarn                 = 3880
 	entNumber, entSnap, entGen      = 0, 4, 8
 	entBytes                        = 16
 	idLen, bootLen                  = 32, 40
@@ -150,6 +156,11 @@ func (s Superblock) Marshal() ([]byte, error) {
 	binary.LittleEndian.PutUint32(b[offLayers:], uint32(len(s.Layers)))
 	binary.LittleEndian.PutUint32(b[offBoots:], s.Boots)
 	s.Sums.put(b)
+	binary.LittleEndian.PutUint64(b[offRosterGen:], s.Roster.Generation)
+	binary.LittleEndian.PutUint64(b[offRosterMask:], s.Roster.Mask)
+	binary.LittleEndian.PutUint32(b[offRosterNewest:], s.Roster.Newest)
+	binary.LittleEndian.PutUint32(b[offRollback:], s.Roster.RollbackTo)
+	binary.LittleEndian.PutUint64(b[offRosterIncarn:], s.RosterIncarnation)
 	for i, e := range s.Layers {
 		e.put(b[offEntries+i*entrySize:])
 	}
@@ -217,6 +228,13 @@ func Parse(b []byte) (Superblock, error) {
 		BootID:      cString(b[offBoot : offBoot+bootLen]),
 		Sums:        parseSumState(b),
 		Boots:       binary.LittleEndian.Uint32(b[offBoots:]),
+		Roster: wire.Roster{
+			Generation: binary.LittleEndian.Uint64(b[offRosterGen:]),
+			Mask:       binary.LittleEndian.Uint64(b[offRosterMask:]),
+			Newest:     binary.LittleEndian.Uint32(b[offRosterNewest:]),
+			RollbackTo: binary.LittleEndian.Uint32(b[offRollback:]),
+		},
+		RosterIncarnation: binary.LittleEndian.Uint64(b[offRosterIncarn:]),
 	}
 	layers := binary.LittleEndian.Uint32(b[offLayers:])
 	if s.Health < wire.Good || s.Health > wire.Failed || layers == 0 || layers > MaxLayers {

@@ -99,8 +99,8 @@ func (t *table) load(found func(region int, r row)) (damaged int, err error) {
 	return damaged, nil
 }
 
-// equalize rewrites the pages whose copies differ. A power failure can leave a sector's current rows in only one copy, even
-// in the one that the next provisional write replaces.
+// equalize rewrites the pages whose copies differ. A power failure can leave a sector's current rows in only one copy,
+// and the next provisional write may overwrite that copy.
 func (t *table) equalize() error {
 	const pagesPerSync = 1024
 	for pages := range slices.Chunk(t.unequal, pagesPerSync) {

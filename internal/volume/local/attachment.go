@@ -50,7 +50,12 @@ type attachment struct {
 	idle      chan struct{}  // closed when nothing uses the file any more
 	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
-	file layer.File
+	file *layer.Flat
+	// recorded is a record with the current damaged ranges, and suspects holds the offsets that await an inspection.
+	recorded atomic.Pointer[catalogv1.Volume]
+	suspects chan int64
+	// uninspected counts the suspects, including the one that is being inspected.
+	uninspected atomic.Int32
 	// The syncing mutex serializes syncs of the volume's file. A goroutine locks the mutex before
 	// it checks a.failed, and unlocks the mutex only after it has stored its sync result in
 	// a.failed. The syncs field counts the syncs that have started.
@@ -73,8 +78,9 @@ func newAttachment(s *Store, v *catalogv1.Volume) *attachment {
 		store: s, id: v.GetMeta().GetId(), name: v.GetMeta().GetName(), epoch: v.GetEpoch(),
 		slots: make(chan struct{}, maxInFlight), pending: map[*volume.Request]bool{},
 		noted: map[string]bool{}, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
-		idle: make(chan struct{}),
+		idle: make(chan struct{}), suspects: make(chan int64, maxSuspects),
 	}
+	a.recorded.Store(v)
 	a.markReady = sync.OnceFunc(func() { close(a.ready) })
 	a.size.Store(int64(v.GetSizeBytes()))
 	a.ctx, a.cancel = context.WithCancel(context.Background())
@@ -100,6 +106,8 @@ func (a *attachment) run(previous *attachment, replicaID uint32, guestRuns bool)
 	a.mu.Unlock()
 	close(a.opened)
 	a.markReady()
+	a.wg.Go(a.maintain)
+	a.wg.Go(a.recompute)
 	for {
 		changed := a.store.opts.View.VolumeChanged(a.id)
 		var again <-chan time.Time
@@ -116,11 +124,14 @@ func (a *attachment) run(previous *attachment, replicaID uint32, guestRuns bool)
 }
 
 // open opens the file, retrying indefinitely. It returns nil if the attachment ends first.
-func (a *attachment) open(replicaID uint32) layer.File {
+func (a *attachment) open(replicaID uint32) *layer.Flat {
 	for failures := 1; ; failures++ {
-		f, err := a.store.open(a.id, replicaID)
+		f, err := a.store.openChecked(a.id, replicaID)
 		if err == nil {
-			return f
+			if err = f.Grow(a.Size()); err == nil { // The checksums then show which data a truncated file has lost.
+				return f
+			}
+			err = errors.Join(err, f.Close())
 		}
 		a.mu.Lock()
 		a.openErr = err
@@ -148,17 +159,13 @@ func (a *attachment) reconcile(v *catalogv1.Volume) error {
 }
 
 func (a *attachment) grow(size int64) error {
-	has, err := a.file.Size()
-	if err == nil && has < size { // the file may already be larger if the catalog was restored from a backup
-		err = a.file.Truncate(size)
-	}
-	if err == nil {
-		err = a.sync()
-	}
-	if err != nil {
+	if err := a.sync(); err != nil { // A disk that has failed must not change.
 		return err
 	}
-	err = a.record(a.ctx, func(v *catalogv1.Volume) {
+	if err := errors.Join(a.file.Grow(size), a.sync()); err != nil {
+		return err
+	}
+	err := a.record(a.ctx, func(v *catalogv1.Volume) {
 		v.SizeBytes = max(v.GetSizeBytes(), uint64(size))
 		if v.GetDesiredSizeBytes() <= v.GetSizeBytes() {
 			v.DesiredSizeBytes = 0
@@ -292,6 +299,8 @@ func (a *attachment) drain() error {
 			return a.ctx.Err()
 		}
 	}
+	a.awaitInspections()
+	_ = a.file.Checkpoint(a.sync) // Without it, only the checksums are at risk.
 	return a.sync()
 }
 

@@ -52,17 +52,26 @@ func (a *attachment) execute(r *volume.Request) error {
 	}
 	switch {
 	case r.Op == volume.OpRead:
-		_, err := a.file.ReadAt(r.Data, r.Off)
-		if err != nil {
-			a.note("disk-unreadable", fmt.Sprintf("disk read failed and the volume has no other replica: %v", err))
-		}
-		return err
+		return a.read(r)
 	case r.Op == volume.OpFlush:
 		return a.sync()
+	case r.Op == volume.OpWrite && a.file.HasMarker(r.Data):
+		return fmt.Errorf("write at offset %d: the data contains the marker of a lost sector", r.Off)
 	}
 	err := a.change(r)
+	a.recheck(volume.Range{Start: r.Off, End: r.Off + r.Len})
 	if err == nil && r.FUA {
 		err = a.sync()
+	}
+	return err
+}
+
+func (a *attachment) read(r *volume.Request) error {
+	err := a.file.ReadAt(r.Data, r.Off)
+	if errors.Is(err, volume.ErrDamaged) {
+		a.suspect(volume.Range{Start: r.Off, End: r.Off + r.Len})
+	} else if err != nil {
+		a.note("disk-unreadable", fmt.Sprintf("disk read failed and the volume has no other replica: %v", err))
 	}
 	return err
 }
@@ -108,8 +117,7 @@ func (a *attachment) try(r *volume.Request) error {
 	if free < a.store.opts.ReserveBytes+uint64(r.Len) {
 		return volume.ErrNoSpace
 	}
-	_, err = a.file.WriteAt(r.Data, r.Off)
-	return mapNoSpace(err)
+	return mapNoSpace(a.file.WriteAt(r.Data, r.Off))
 }
 
 // mapNoSpace converts a disk-full error to ErrNoSpace.
@@ -168,23 +176,5 @@ func (a *attachment) Extents(off, length int64, found func(n int64, hole, zero b
 	if !chans.IsClosed(a.opened) {
 		return nil
 	}
-	for end := off + length; off < end; {
-		start, until, ok, err := a.file.NextData(off)
-		if err != nil {
-			return nil // report no extents
-		}
-		if !ok || start > end {
-			start = end
-		}
-		start -= start % volume.SectorSize
-		if start > off && !found(start-off, true, true) || start == end {
-			return nil
-		}
-		until = min(end, (until+volume.SectorSize-1)/volume.SectorSize*volume.SectorSize)
-		if !found(until-start, false, false) {
-			return nil
-		}
-		off = until
-	}
-	return nil
+	return a.file.Extents(off, length, func(n int64, hole bool) bool { return found(n, hole, hole) })
 }

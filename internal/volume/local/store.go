@@ -3,8 +3,10 @@
 //
 // It creates, deletes and attaches those files. Replication and snapshots belong to package mirror.
 //
-// A volume's file is DIR/<volume id>.<replica id>, a sparse raw image of the volume's size. A
-// volume can be attached only on its own server, so only earlier attachments in the same process
+// A volume's file is DIR/<volume id>.<replica id>, a sparse raw image of the volume's size. Its checksums are in
+// hidden files beside it.
+//
+// A volume can be attached only on its own server, so only earlier attachments in the same process
 // need fencing.
 package local
 
@@ -38,6 +40,10 @@ type Options struct {
 	// RunDir holds the disk failure markers. It is cleared by a reboot, which also stops the guests
 	// that the markers apply to.
 	RunDir string
+	// BootID identifies the current boot of the kernel.
+	BootID string
+	// OnMismatch is called for each damaged page, and must not block.
+	OnMismatch func()
 	// ReserveBytes is the amount of disk space to leave free.
 	ReserveBytes uint64
 	Catalog      volume.Catalog
@@ -53,6 +59,8 @@ type Store struct {
 
 	mu    sync.Mutex
 	files map[string][]uint32 // replica IDs by volume
+	// lostSums holds the IDs of the volumes that had lost their checksums when the store was opened.
+	lostSums map[string]bool
 	// last holds each volume's newest attachment. A new attachment starts only when the previous
 	// one is idle.
 	last map[string]*attachment
@@ -60,13 +68,16 @@ type Store struct {
 
 var _ volume.Store = (*Store)(nil)
 
+// incarnation is the incarnation of every local replica.
+const incarnation = 1
+
 // errNotHere indicates that a replica's file does not exist.
 var errNotHere = errors.New("no such replica on this server")
 
 // Open scans the directory for volume files. The directory is created only with the first volume,
 // so nothing is written to the mount point of an unmounted disk.
 func Open(opts Options) (*Store, error) {
-	s := &Store{opts: opts, files: map[string][]uint32{}, last: map[string]*attachment{}}
+	s := &Store{opts: opts, files: map[string][]uint32{}, lostSums: map[string]bool{}, last: map[string]*attachment{}}
 	names, err := opts.FS.ReadDir(opts.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("list local volumes: %w", err)
@@ -75,7 +86,8 @@ func Open(opts Options) (*Store, error) {
 		volumeID, number, _ := strings.Cut(name, ".")
 		id, err := strconv.ParseUint(number, 10, 32)
 		switch {
-		case volumeID == "": // left by an interrupted Create
+		case volumeID == "" && slices.Contains(names, strings.TrimSuffix(number, path.Ext(number))): // a volume's checksums
+		case volumeID == "": // left by an interrupted Create or Remove
 			if err := opts.FS.RemoveAll(path.Join(opts.Dir, name)); err != nil {
 				return nil, fmt.Errorf("remove unfinished local volume: %w", err)
 			}
@@ -83,9 +95,22 @@ func Open(opts Options) (*Store, error) {
 			opts.Log.Warn("ignoring file that is not a volume", "path", path.Join(opts.Dir, name))
 		default:
 			s.files[volumeID] = append(s.files[volumeID], uint32(id))
+			s.checkSums(volumeID, uint32(id))
 		}
 	}
 	return s, nil
+}
+
+// checkSums notes a loss of a volume's checksums. Other errors may pass, and are left to the next attachment.
+func (s *Store) checkSums(volumeID string, replicaID uint32) {
+	f, err := s.openChecked(volumeID, replicaID)
+	if err == nil {
+		_ = f.Close() // No data was written.
+	}
+	if errors.Is(err, layer.ErrLostSums) {
+		s.opts.Log.Error("failed to open local volume", "volume", volumeID, "err", err)
+		s.lostSums[volumeID] = true
+	}
 }
 
 func (s *Store) file(volumeID string, id uint32) string {
@@ -95,8 +120,16 @@ func (s *Store) file(volumeID string, id uint32) string {
 // Name implements volume.NamedStore.
 func (s *Store) Name() argonv1.VolumeStore { return argonv1.VolumeStore_VOLUME_STORE_LOCAL }
 
-// List implements volume.Store.
+// List implements volume.Store. It omits the volumes without checksums, so that they are reported as damaged.
 func (s *Store) List() map[string][]uint32 {
+	list := s.listFiles()
+	for volumeID := range s.lostSums {
+		delete(list, volumeID)
+	}
+	return list
+}
+
+func (s *Store) listFiles() map[string][]uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	list := map[string][]uint32{}
@@ -115,7 +148,7 @@ func (s *Store) has(volumeID string, id uint32) bool {
 // Create implements volume.Store. It rejects a replica that would need a resync, because a local
 // volume has no second replica to copy from.
 func (s *Store) Create(spec volume.ReplicaSpec) (volume.CreateResult, error) {
-	result := volume.CreateResult{Incarnation: 1}
+	result := volume.CreateResult{Incarnation: incarnation}
 	if s.has(spec.VolumeID, spec.ReplicaID) {
 		return result, nil
 	}
@@ -145,7 +178,22 @@ func (s *Store) create(spec volume.ReplicaSpec) error {
 	if err := errors.Join(f.Truncate(int64(spec.SizeBytes)), f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, s.opts.FS.RemoveAll(unfinished))
 	}
-	return errors.Join(s.opts.FS.Rename(unfinished, name), layer.SyncParents(s.opts.FS, name))
+	if err := errors.Join(s.opts.FS.Rename(unfinished, name), layer.SyncParents(s.opts.FS, name)); err != nil {
+		return err
+	}
+	checked, err := s.openChecked(spec.VolumeID, spec.ReplicaID)
+	if err != nil {
+		return err
+	}
+	defer checked.Close()
+	if err := checked.Recompute(0); err != nil {
+		return err
+	}
+	return checked.Checkpoint(checked.Sync)
+}
+
+func (s *Store) openChecked(volumeID string, replicaID uint32) (*layer.Flat, error) {
+	return layer.OpenFlat(s.opts.FS, s.file(volumeID, replicaID), volumeID, s.opts.BootID, s.opts.OnMismatch)
 }
 
 // Remove implements volume.Store.
@@ -153,9 +201,12 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	if !s.has(volumeID, replicaID) {
 		return nil
 	}
-	err := s.opts.FS.RemoveAll(s.file(volumeID, replicaID))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("delete file of local volume %s: %w", volumeID, err)
+	data := s.file(volumeID, replicaID)
+	sums, states := layer.FlatSidecars(data)
+	for _, name := range []string{states, sums, data} {
+		if err := s.opts.FS.RemoveAll(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("delete file of local volume %s: %w", volumeID, err)
+		}
 	}
 	if err := s.opts.FS.SyncDir(s.opts.Dir); err != nil { // A power cut must not bring back a file without a record.
 		return fmt.Errorf("sync %s: %w", s.opts.Dir, err)
@@ -179,6 +230,27 @@ func (s *Store) Used(volumeID string, replicaID uint32) (u volume.Used, err erro
 	defer f.Close()
 	n, err := f.Used()
 	return volume.Used{Bytes: uint64(n)}, err
+}
+
+// Report describes the files of the local volumes.
+func (s *Store) Report() (found []*argonv1.FoundReplica, err error) {
+	for volumeID, ids := range s.listFiles() {
+		for _, id := range ids {
+			f, err := s.open(volumeID, id)
+			if err != nil {
+				return nil, err
+			}
+			size, err := f.Size()
+			if err := errors.Join(err, f.Close()); err != nil {
+				return nil, fmt.Errorf("measure local volume %s: %w", volumeID, err)
+			}
+			found = append(found, &argonv1.FoundReplica{
+				VolumeId: volumeID, ReplicaId: id, Incarnation: incarnation, SizeBytes: uint64(size), Disk: record.MainDisk,
+				Local: true, Complete: true,
+			})
+		}
+	}
+	return found, nil
 }
 
 func (s *Store) open(volumeID string, replicaID uint32) (layer.File, error) {

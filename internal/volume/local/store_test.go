@@ -1,11 +1,13 @@
 package local_test
 
 import (
+	"bytes"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -28,7 +30,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func options(w storetest.Env) local.Options {
 	return local.Options{
 		ServerID: storetest.ServerID, FS: w.Disk, Dir: filepath.Join(w.Dir, "local"), RunDir: w.Dir,
-		Catalog: w.Records, View: w.Records, Log: slog.New(slog.DiscardHandler),
+		Catalog: w.Records, View: w.Records, Log: slog.New(slog.DiscardHandler), OnMismatch: func() {},
 	}
 }
 
@@ -309,5 +311,68 @@ func TestRemoveIsDurable(t *testing.T) {
 			t.Fatal(err)
 		}
 		fs.Crash()
+	}
+}
+
+func (w *fixture) awaitDamage(want ...volume.Range) {
+	w.Helper()
+	for {
+		changed := w.Records.VolumeChanged("V")
+		got := volume.DamagedWithin(w.Records.Volume("V"), volume.Range{End: mib})
+		if slices.Equal(got, want) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-time.After(30 * time.Second):
+			w.Fatalf("the damaged ranges are %v, want %v", got, want)
+		}
+	}
+}
+
+// A corrupt page cannot be read, and is listed in the record until it is overwritten.
+func TestCorruption(t *testing.T) {
+	w := newFixture(t)
+	w.must(os.WriteFile(w.path(), append([]byte("rot"), make([]byte, mib-3)...), 0o600))
+	w.reopen()
+	a := w.attach(false)
+	if err := <-start(a, volume.OpRead); !errors.Is(err, volume.ErrDamaged) {
+		t.Fatalf("read a corrupt page: %v", err)
+	}
+	w.expectEvent("data-damaged")
+	w.awaitDamage(volume.Range{End: 4096})
+	w.must(<-start(a, volume.OpWrite))
+	w.must(<-start(a, volume.OpRead))
+	w.awaitDamage(volume.Range{Start: 512, End: 4096})
+	w.must(storetest.Do(a, &volume.Request{Op: volume.OpZero, Len: mib}))
+	w.awaitDamage()
+	w.must(errors.Join(a.Detach(t.Context()), w.Remove("V", 1)))
+	if left, _ := os.ReadDir(filepath.Dir(w.path())); len(left) > 0 {
+		t.Errorf("the removal has left %v", left)
+	}
+}
+
+func TestTruncatedFile(t *testing.T) {
+	w := newFixture(t)
+	a := w.attach(false)
+	w.must(storetest.Do(a, volume.SparseWrite(0, bytes.Repeat([]byte{1}, 512))))
+	w.must(errors.Join(a.Detach(t.Context()), os.Truncate(w.path(), 0)))
+	a = w.attach(false)
+	if err := <-start(a, volume.OpRead); !errors.Is(err, volume.ErrDamaged) {
+		t.Errorf("read lost data: %v", err)
+	}
+	w.must(a.Detach(t.Context()))
+	w.awaitDamage(volume.Range{End: 4096})
+}
+
+func TestLostChecksums(t *testing.T) {
+	w := newFixture(t)
+	sums, states := layer.FlatSidecars(w.path())
+	for listed, name := range []string{sums, states} { // An operator deletes the states to accept the data as it is.
+		w.must(os.Remove(name))
+		w.reopen()
+		if got := w.List(); len(got) != listed {
+			t.Errorf("without %s, the store lists %v", name, got)
+		}
 	}
 }

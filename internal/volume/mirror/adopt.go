@@ -46,6 +46,8 @@ const (
 	// Diverged means that the replica was not adopted: it is newer than the catalog's record, but
 	// the volume has since been served from other replicas.
 	Diverged
+	// Deferred means that the record is about to be rebuilt, which takes the replica into account.
+	Deferred
 )
 
 // Candidate is a replica found on a disk.
@@ -69,10 +71,12 @@ func Adopt(v *catalogv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 			othersInSync = true
 		}
 	}
-	sameLineage := r != nil && c.GetIncarnation()-r.GetIncarnation() < maxRestarts
-	ahead := c.GetSealedEpoch() > v.GetEpoch() || r == nil && c.GetReplicaId() >= v.GetNextReplicaId()
+	related := sameLineage(r, c.FoundReplica)
+	ahead := c.GetSealedEpoch() > v.GetEpoch() || r == nil && c.GetReplicaId() >= v.GetNextReplicaId() || passedOver(v, c.FoundReplica)
 	here := r.GetServerId() == c.ServerID
 	switch {
+	case v.GetRecovery() != nil:
+		return Deferred, nil
 	case here && record.DiskOf(r) == c.Disk && ahead:
 		return NeedsPromotion, nil
 	case here && record.DiskOf(r) == c.Disk:
@@ -80,11 +84,11 @@ func Adopt(v *catalogv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 	case c.GetSealedEpoch() >= maxFoundNumber || c.GetReplicaId() == 0 || c.GetReplicaId() >= maxFoundNumber:
 		return Superseded, nil
 	case r != nil && !here && c.Reachable(r):
-		if sameLineage {
+		if related {
 			return Superseded, ErrDuplicateReplica
 		}
 		return Superseded, nil
-	case record.InSync(r) && !sameLineage && !ahead:
+	case record.InSync(r) && !related && !ahead:
 		return Superseded, nil
 	case ahead && othersInSync:
 		// Reserve the ID, because a new replica with the same ID would be mistaken for this one.
@@ -102,13 +106,24 @@ func Adopt(v *catalogv1.Volume, c Candidate, now time.Time) (Adoption, error) {
 	// two cases. The first is that no other in-sync replica is reachable. The second is that the
 	// volume has a primary, which then decides whether to keep the replica.
 	missedEpoch := record.InSync(r) && c.GetSealedEpoch() < v.GetEpoch() && othersInSync && v.GetAttachment() == nil
-	if missedEpoch || !sameLineage && !record.BeingRemoved(r) {
+	if missedEpoch || !related && !record.BeingRemoved(r) {
 		distrust(r, "found on a disk that was added", now)
 	}
 	if record.InSync(r) {
 		return AdoptedInSync, nil
 	}
 	return AdoptedOutOfSync, nil
+}
+
+// sameLineage reports whether a found replica is the recorded one, and not another that was created under its ID.
+func sameLineage(r *argonv1.Replica, found *argonv1.FoundReplica) bool {
+	return r != nil && found.GetIncarnation()-r.GetIncarnation() < maxRestarts
+}
+
+// passedOver reports whether the volume's last recovery continued from an older replica than the found one.
+func passedOver(v *catalogv1.Volume, found *argonv1.FoundReplica) bool {
+	g := found.GetRosterGeneration()
+	return v.GetRecoveredFrom() != 0 && v.GetRecoveredFrom() < g && g < v.GetHistoryId()
 }
 
 // relocate records the candidate's location in r. If r is nil, relocate adds a new replica to the
@@ -139,6 +154,7 @@ func (c Candidate) awaitPromotion(v *catalogv1.Volume, now time.Time) {
 	}
 	skipGenerations(v, c.GetSealedEpoch())
 	v.Epoch, v.Attachment, v.Clean = max(v.GetEpoch(), c.GetSealedEpoch())+1, nil, false
+	BeginRecovery(v)
 }
 
 // distrust marks a replica as out of sync and clears its resync progress, so that the next resync

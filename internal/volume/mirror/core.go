@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -84,6 +85,7 @@ const (
 	BreakFlushSkipped                           // I1: acknowledge every flush without sending it
 	BreakFlushCoversAll                         // I1: assume that a flush covers in-flight writes
 	BreakJoinUnpromised                         // I10: let a replica join the set during a promise that it has not made
+	BreakNoRoster                               // I11: do not store the roster
 )
 
 // DefaultConfig returns the production settings.
@@ -145,6 +147,7 @@ type Core struct {
 	blocked  []*op // waiting for a range lock, in arrival order
 
 	clock    clock
+	roster   rosterState
 	flushing flushState
 	take     snapshotProgress
 	rollback rollback
@@ -188,6 +191,7 @@ func (c *Core) Counters() Counters { return c.counters }
 func NewCore(cfg Config, v *catalogv1.Volume) *Core {
 	c := &Core{cfg: cfg, ops: map[uint64]*op{}, set: inSyncMembers(v), volume: v, noted: map[string]bool{}}
 	c.flushing.plain, c.marker = 1, wire.NewMarker(v.GetMeta().GetId())
+	c.roster.generation, c.healer.quietUntil = cfg.Generation, map[uint32]time.Duration{}
 	c.recheckAll()
 	c.clock = clock{generation: cfg.Generation, recorded: cfg.EqualBefore, equalBefore: cfg.EqualBefore}
 	for _, r := range v.GetReplicas() {
@@ -245,6 +249,7 @@ func (c *Core) event(now time.Duration, step func()) []Effect {
 		c.dropSlowReplica()
 		c.tryPropose()
 	}
+	c.tryStoreRoster()
 	switch c.phase {
 	case serving:
 		c.tryRollback()
@@ -491,14 +496,7 @@ func (c *Core) brokenAnswers(answers map[uint32]replicaProbe) ([]Member, map[uin
 }
 
 // replicaRecord returns a replica's entry in the volume's record, or nil.
-func (c *Core) replicaRecord(id uint32) *argonv1.Replica {
-	for _, r := range c.volume.GetReplicas() {
-		if r.GetId() == id {
-			return r
-		}
-	}
-	return nil
-}
+func (c *Core) replicaRecord(id uint32) *argonv1.Replica { return record.Replica(c.volume, id) }
 
 func (c *Core) inSet(id uint32) bool {
 	return slices.ContainsFunc(c.set, func(m Member) bool { return m.ID == id })

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,12 +24,24 @@ func servingCore(t *testing.T, v *catalogv1.Volume) *Core {
 	c := NewCore(cfg, v)
 	c.Start(0)
 	for _, m := range inSyncMembers(v) {
-		c.PeerUp(0, m.ID, 1, wire.Info{Incarnation: 1, Health: wire.Good})
+		storeRosters(c, c.PeerUp(0, m.ID, 1, wire.Info{Incarnation: 1, Health: wire.Good}))
 	}
 	if !c.Serving() {
 		t.Fatal("core is not serving")
 	}
 	return c
+}
+
+// storeRosters answers the requests to store a roster, and returns all other effects.
+func storeRosters(c *Core, effects []Effect) (rest []Effect) {
+	for _, e := range slices.Clone(effects) {
+		if _, ok := e.Roster(); ok {
+			rest = append(rest, storeRosters(c, c.Reply(0, e.Peer, e.Session, e.ID, wire.Info{}, nil))...)
+		} else {
+			rest = append(rest, e)
+		}
+	}
+	return rest
 }
 
 // sent returns the first effect that sends the given verb.

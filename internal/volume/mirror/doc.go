@@ -13,6 +13,6 @@
 // stale replicas, promises, and detaching. It does not contain the on-disk format (layer), the rules of a
 // single replica (replica), framing (wire), or replica placement (controller, placement).
 //
-// Rules I1 to I10 are defined in docs/internals/replication.md. Comments cite a rule where code exists
+// Rules I1 to I11 are defined in docs/internals/replication.md. Comments cite a rule where code exists
 // because of it.
 package mirror

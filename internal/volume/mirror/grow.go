@@ -41,14 +41,14 @@ func (c *Core) grown(v *catalogv1.Volume, to uint64) {
 	for _, p := range c.peers {
 		cp := p.copy
 		switch {
-		case p.role != syncing:
+		case p.role != syncing && p.role != catching:
 		case cp.listedTo < old: // the partial change bitmap can be extended only at a byte boundary, so list the changes again
 			p.run++
 			c.dropBlocked(p)
 			cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.total = nil, nil, false, 0, 0
 		default:
-			// The resync need not copy the added range, because the range starts out empty and the
-			// replica receives every new write.
+			// The resync need not copy the added range, because the range starts out empty. A snapshot
+			// has nothing there, and a syncing replica receives every new write.
 			more := make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)-int64(len(cp.todo)))
 			cp.todo, cp.inFlight, cp.listedTo = append(cp.todo, more...), append(cp.inFlight, more...), c.cfg.Size
 		}

@@ -2,15 +2,10 @@ package mirror
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -21,12 +16,8 @@ import (
 // salvages the range: it combines the intact sectors of all replicas. Independently of the read, it heals the region: it
 // repairs each replica with the salvaged data, and records the sectors that are lost on all of them.
 
-const (
-	// MaxDamagedRanges is the maximum number of damaged ranges in a volume's record.
-	MaxDamagedRanges = 64
-	// maxQueuedHeals bounds the regions that wait to be healed. The others are left to a later read or scrub.
-	maxQueuedHeals = 1024
-)
+// maxQueuedHeals bounds the regions that wait to be healed. The others are left to a later read or scrub.
+const maxQueuedHeals = 1024
 
 // region identifies Config.Grain bytes of a snapshot or, if snapshot is 0, of the volume.
 type region struct {
@@ -38,13 +29,8 @@ type region struct {
 type healer struct {
 	queue []region
 	busy  bool
-}
-
-// finding is the result of healing a region.
-type finding struct {
-	snapshot uint32
-	checked  volume.Range
-	lost     []volume.Range
+	// quietUntil limits the events about each replica, and under the ID 0 those about all replicas.
+	quietUntil map[uint32]time.Duration
 }
 
 // gather reads a range from all in-sync replicas, and passes their combined data to then. The caller must have locked
@@ -52,7 +38,9 @@ type finding struct {
 func (c *Core) gather(of *op, then func(copies *op, data []byte)) {
 	o := &op{verb: wire.Salvage, to: members, snapshot: of.snapshot, off: of.off, len: of.len, each: map[uint32][]byte{}}
 	for _, p := range c.peers {
-		o.each[p.id] = make([]byte, o.len)
+		if c.requiredMask()&p.bit != 0 {
+			o.each[p.id] = make([]byte, o.len)
+		}
 	}
 	o.then = func(o *op) {
 		var data []byte
@@ -82,6 +70,7 @@ func (c *Core) readAround(o *op) {
 	old := &op{verb: wire.Salvage, to: targetOnly, target: o.target, run: o.run, off: o.off, len: o.len, data: make([]byte, o.len)}
 	old.then = func(*op) {
 		if old.succeeded == 0 || !o.current() {
+			o.err = old.err
 			c.salvage(o)
 			return
 		}
@@ -103,10 +92,12 @@ func (c *Core) readAround(o *op) {
 // salvage completes a read that no single replica can serve. Lost sectors fail a client's read. A resync copies their
 // markers, so that the rest of the volume regains its redundancy.
 func (c *Core) salvage(o *op) {
-	c.gather(o, func(_ *op, data []byte) {
+	c.gather(o, func(copies *op, data []byte) {
 		switch lost := len(c.marker.Find(data, o.off)) > 0; {
 		case data == nil, lost && o.req != nil:
 			o.err = fmt.Errorf("read %d bytes at %d: no in-sync replica is intact: %w", o.len, o.off, volume.ErrDamaged)
+		case lost && copies.err != nil:
+			o.err = fmt.Errorf("%s: read a replica that may be intact: %w", c.describe(region{o.snapshot, o.off}), copies.err)
 		case lost && c.mayReplaceGoodCopy(o.target):
 			o.err = fmt.Errorf("%s: %w, but an absent replica may be intact: start or remove that replica's server",
 				c.describe(region{o.snapshot, o.off}), volume.ErrDamaged)
@@ -134,13 +125,15 @@ func (c *Core) queueHeal(snapshot uint32, r volume.Range) {
 	}
 }
 
+// failedAsRecorded reports whether a read has failed within known damage. A salvage reads each such sector separately.
+func (c *Core) failedAsRecorded(o *op, r volume.Range) bool {
+	return o.err != nil && o.snapshot == 0 && volume.TotalLen(volume.DamagedWithin(c.volume, r)) == r.Len()
+}
+
 // recheck schedules another look at the recorded damage within a range, which may have been overwritten or repaired.
-func (c *Core) recheck(snapshot uint32, off, n int64) {
-	for _, d := range c.volume.GetDamagedRanges() {
-		overlap := volume.Range{Start: max(off, int64(d.GetStart())), End: min(off+n, int64(d.GetEnd()))}
-		if d.GetSnapshotId() == snapshot && overlap.Len() > 0 {
-			c.queueHeal(snapshot, overlap)
-		}
+func (c *Core) recheck(off, n int64) {
+	for _, damaged := range volume.DamagedWithin(c.volume, volume.Range{Start: off, End: off + n}) {
+		c.queueHeal(0, damaged)
 	}
 }
 
@@ -159,12 +152,12 @@ func (c *Core) tryHeal() {
 	}
 	next := h.queue[0]
 	h.busy, h.queue = true, h.queue[1:]
-	c.heal(next, func(*finding) { h.busy = false })
+	c.heal(next, func(*volume.Finding) { h.busy = false })
 }
 
 // heal repairs a region on all in-sync replicas, and then calls done. The finding is nil if the region no longer exists,
 // or if a replica could not be read or repaired.
-func (c *Core) heal(r region, done func(*finding)) {
+func (c *Core) heal(r region, done func(*volume.Finding)) {
 	size, mode := c.cfg.Size, shared
 	if r.snapshot != 0 {
 		size, mode = int64(c.snapshotRecord(r.snapshot).GetSizeBytes()), unlocked
@@ -173,7 +166,7 @@ func (c *Core) heal(r region, done func(*finding)) {
 		done(nil)
 		return
 	}
-	var found *finding
+	var found *volume.Finding
 	o := &op{verb: wire.Repair, to: damagedMembers, lock: mode, snapshot: r.snapshot, off: r.off, len: min(c.cfg.Grain, size-r.off)}
 	o.onLocked = func(o *op) {
 		o.salvaging = true
@@ -182,7 +175,9 @@ func (c *Core) heal(r region, done func(*finding)) {
 				o.damaged = c.repairable(copies, data)
 			}
 			if data != nil && copies.err == nil {
-				found = &finding{r.snapshot, volume.Range{Start: o.off, End: o.off + o.len}, c.marker.Find(data, o.off)}
+				found = &volume.Finding{
+					Snapshot: r.snapshot, Checked: volume.Range{Start: o.off, End: o.off + o.len}, Lost: c.marker.Find(data, o.off),
+				}
 				c.recordFinding(found)
 			}
 			c.dispatch(o)
@@ -202,11 +197,19 @@ func (c *Core) repairable(copies *op, data []byte) (mask uint32) {
 	for _, p := range c.peers {
 		if copies.succeeded&p.bit != 0 && c.marker.Patch(copies.each[p.id], data) {
 			mask |= p.bit
-			c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", fmt.Sprint(p.id, c.now/time.Minute),
+			c.notifyDamage(argonv1.Severity_SEVERITY_WARNING, "replica-repaired", p.id,
 				"replica %d is damaged in %s; repairing it from a good replica", p.id, c.describe(region{copies.snapshot, copies.off}))
 		}
 	}
 	return mask
+}
+
+// notifyDamage emits at most one event per minute and replica.
+func (c *Core) notifyDamage(sev argonv1.Severity, reason string, replicaID uint32, format string, args ...any) {
+	if c.now >= c.healer.quietUntil[replicaID] {
+		c.healer.quietUntil[replicaID] = c.now + time.Minute
+		c.notify(sev, reason, format, args...)
+	}
 }
 
 func (c *Core) describe(r region) string {
@@ -217,37 +220,18 @@ func (c *Core) describe(r region) string {
 }
 
 // recordFinding updates the damaged ranges in the volume's record, unless they are correct.
-func (c *Core) recordFinding(f *finding) {
-	same := func(a, b *argonv1.DamagedRange) bool { return proto.Equal(a, b) }
-	if slices.EqualFunc(f.appliedTo(c.volume), c.volume.GetDamagedRanges(), same) {
+func (c *Core) recordFinding(f *volume.Finding) {
+	if !f.Changes(c.volume) {
 		return
 	}
 	c.record(fact{found: f})
-	c.queueHeal(f.snapshot, f.checked) // A write may heal the range before it is in the record.
-	if len(f.lost) > 0 {
-		c.notifyOnce(argonv1.Severity_SEVERITY_ERROR, "data-damaged", fmt.Sprint(c.now/time.Minute),
+	c.queueHeal(f.Snapshot, f.Checked)     // A write may heal the range before it is in the record.
+	for _, s := range c.readySnapshots() { // They may share sectors that are or were lost.
+		c.queueHeal(s.GetId(), f.Checked)
+	}
+	if len(f.Lost) > 0 {
+		c.notifyDamage(argonv1.Severity_SEVERITY_ERROR, "data-damaged", 0,
 			"%d bytes in %s are damaged on every in-sync replica, and cannot be read",
-			volume.TotalLen(f.lost), c.describe(region{f.snapshot, f.checked.Start}))
+			volume.TotalLen(f.Lost), c.describe(region{f.Snapshot, f.Checked.Start}))
 	}
-}
-
-// appliedTo returns a volume's damaged ranges after the finding, sorted by snapshot and offset.
-func (f *finding) appliedTo(v *catalogv1.Volume) (list []*argonv1.DamagedRange) {
-	ranges := map[uint32][]volume.Range{f.snapshot: slices.Clone(f.lost)}
-	for _, d := range record.DamagedRanges(v) {
-		id, start, end := d.GetSnapshotId(), int64(d.GetStart()), int64(d.GetEnd())
-		if id != f.snapshot {
-			ranges[id] = append(ranges[id], volume.Range{Start: start, End: end})
-			continue
-		}
-		before := volume.Range{Start: start, End: min(end, f.checked.Start)}
-		after := volume.Range{Start: max(start, f.checked.End), End: end}
-		ranges[id] = append(ranges[id], before, after)
-	}
-	for _, id := range slices.Sorted(maps.Keys(ranges)) {
-		for _, r := range volume.MergeRanges(ranges[id]) {
-			list = append(list, &argonv1.DamagedRange{SnapshotId: id, Start: uint64(r.Start), End: uint64(r.End)})
-		}
-	}
-	return list[:min(len(list), MaxDamagedRanges)]
 }

@@ -47,6 +47,8 @@ const (
 	targetOnly
 	// damagedMembers selects the members that are in op.damaged.
 	damagedMembers
+	// rosterHolders selects the recorded in-sync set, for the operation that stores the roster.
+	rosterHolders
 )
 
 // op is one in-flight operation.
@@ -267,6 +269,8 @@ func (c *Core) mask(o *op) uint32 {
 		return o.target.bit
 	case damagedMembers:
 		return c.requiredMask() & o.damaged
+	case rosterHolders:
+		return c.recordedMask()
 	}
 	return 0
 }
@@ -280,8 +284,12 @@ func (c *Core) send(o *op, p *peer) {
 		Verb: o.verb, Snapshot: o.snapshot, Off: o.off, Len: o.len, Data: o.data, Generation: o.generation, FUA: o.fua,
 	}}
 	switch {
+	case o.to == rosterHolders:
+		e.Message = c.roster.sending.Message()
 	case o.verb == wire.BeginSync:
 		e.Base = o.target.copy.startBase()
+	case o.verb == wire.EndSync, o.verb == wire.Snapshot && o.to == targetOnly:
+		e.Base = o.target.copy.minStamp
 	case o.verb == wire.Salvage:
 		e.Base = wire.WithMarkers
 	case o.ifRecorded:
@@ -340,6 +348,9 @@ func (c *Core) settle(o *op) {
 		if o.req != nil && c.anyLeaving() && !c.breaks(BreakAckBeforeShrink) {
 			return
 		}
+		if (o.to == members || o.to == writers) && !c.rosterStored() {
+			return
+		}
 		if o.pending&(c.requiredMask()|c.roleMask(syncing)|c.roleMask(catching)|o.ownTarget()) != 0 {
 			return
 		}
@@ -355,7 +366,7 @@ func (c *Core) settle(o *op) {
 	}
 	if o.changes() || o.req != nil && o.err == nil {
 		c.logMissed(o)
-		c.recheck(0, o.off, o.len)
+		c.recheck(o.off, o.len)
 	}
 	if o.then != nil {
 		o.then(o)

@@ -461,6 +461,7 @@ func (c *Core) cancelEvictions() {
 		if p.role == leaving && !p.lost && c.inSet(p.id) && !c.breaks(BreakAckBeforeShrink) {
 			p.role = member
 			c.sendPending(p)
+			c.settleAll() // Requests that all replicas have completed may have waited for the removal.
 		}
 	}
 }

@@ -105,6 +105,9 @@ func (c *Core) Committed(now time.Duration, v *catalogv1.Volume) []Effect {
 		c.volume = v
 		c.facts = c.facts[len(p.Facts):]
 		c.rolled(p, v)
+		if !sameSet(c.set, inSyncMembers(v)) {
+			c.roster.generation = v.GetGeneration()
+		}
 		c.set = inSyncMembers(v)
 		c.barrier, c.flushed = nil, false
 		c.adoptSet()

@@ -140,7 +140,7 @@ func anyRemains(v *catalogv1.Volume, members []Member) bool {
 
 // fact is one event in the healing of a region, or in the resync of an out-of-sync replica.
 type fact struct {
-	found *finding
+	found *volume.Finding
 	// The emptied field is the ID of a replica that has lost all of its data and snapshots.
 	emptied uint32
 	// reached is the ID of a replica that now has a complete, flushed copy of the snapshot whose ID
@@ -189,7 +189,7 @@ func applyUpdates(v *catalogv1.Volume, p Proposal, now time.Time) {
 
 func applyFact(v *catalogv1.Volume, f fact) {
 	if f.found != nil {
-		v.DamagedRanges = f.found.appliedTo(v)
+		v.DamagedRanges = f.found.AppliedTo(v)
 	}
 	if r := outOfSyncReplica(v, f.emptied); r != nil {
 		r.EqualBefore, r.CopiedTo, r.CopiedBase, r.Based = 0, 0, 0, false

@@ -213,3 +213,14 @@ func TestReplicaReasonIsLimited(t *testing.T) {
 		t.Errorf("the reason has %d bytes", n)
 	}
 }
+
+// A restore of an old catalog starts a later history than two restores did a minute earlier.
+func TestHistoriesFollowTheClock(t *testing.T) {
+	abandoned, current, now := &catalogv1.Volume{}, &catalogv1.Volume{}, time.Now()
+	for range 4 {
+		StartHistory(abandoned, now)
+	}
+	if StartHistory(current, now.Add(time.Minute)); current.GetGeneration() <= abandoned.GetGeneration() {
+		t.Errorf("generation %d is not after %d", current.GetGeneration(), abandoned.GetGeneration())
+	}
+}

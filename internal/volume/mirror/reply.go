@@ -58,8 +58,8 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 }
 
 func (c *Core) readDone(o *op) {
-	if o.damaged != 0 {
-		c.queueHeal(o.snapshot, volume.Range{Start: o.off, End: o.off + o.len})
+	if r := (volume.Range{Start: o.off, End: o.off + o.len}); o.damaged != 0 && !c.failedAsRecorded(o, r) {
+		c.queueHeal(o.snapshot, r)
 	}
 	if o.read == nil {
 		c.settle(o)

@@ -34,7 +34,8 @@ import (
 type resyncState struct {
 	// The have field is the set of snapshots that the replica holds completely.
 	have map[uint32]bool
-	// view is the snapshot being copied, or nil for the live volume.
+	// view is the snapshot being copied, or nil for the live volume. A snapshot is copied at the volume's current size,
+	// because the replica may have later writes beyond the snapshot's end, which a rollback or a clone would expose.
 	view *argonv1.Snapshot
 	// The base field is the oldest generation whose writes can differ between the replica and the
 	// resync source. A base of 0 means that all data can differ. If an earlier resync was
@@ -43,6 +44,9 @@ type resyncState struct {
 	base, resumeBase uint64
 	resumeTo         int64
 	emptied          bool // the replica holds only what this resync has written
+	// minStamp is the generation of the content that a full copy transfers, and 0 otherwise. That copy skips holes, which
+	// may have had data after the replica was emptied. The replica raises its minimum stamp when the copy ends.
+	minStamp uint64
 
 	todo     []byte // bitmap of the grains still to be copied
 	inFlight []byte // bitmap of the grains being copied
@@ -95,7 +99,8 @@ func (c *Core) tryResync() {
 // replica, a next primary with a later base generation would not detect the erasure.
 func (c *Core) mayResync(p *peer) bool {
 	return p.role == outside && p.behind && p.session != 0 && !p.closing && p.outstanding == 0 && c.now >= p.nextCopy &&
-		!c.inSet(p.id) && !c.grow.active && !slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
+		!c.inSet(p.id) && !c.grow.active && c.rosterStored() &&
+		!slices.ContainsFunc(c.facts, func(f fact) bool { return f.about(p.id) })
 }
 
 func (c *Core) beginResync(p *peer) {
@@ -154,11 +159,20 @@ func (c *Core) nextPhase(p *peer) {
 	cp := p.copy
 	cp.todo, cp.inFlight, cp.listing, cp.listedTo, cp.ending = nil, nil, false, 0, false
 	cp.cursor, cp.chunks, cp.done, cp.total = 0, 0, 0, 0
-	if cp.view = c.nextView(p); cp.view != nil {
+	cp.view = c.nextView(p)
+	if cp.view != nil && cp.view.GetGeneration() <= cp.base {
+		cp.base = 0 // Do a full copy: the replica lacks a snapshot that predates the base of the incremental resync.
+	}
+	switch {
+	case cp.base != 0:
+		cp.minStamp = 0
+	case cp.view != nil:
+		cp.minStamp = cp.view.GetGeneration() - 1
+	default:
+		cp.minStamp = c.clock.generation
+	}
+	if cp.view != nil {
 		p.role = catching
-		if cp.base != 0 && cp.view.GetGeneration() <= cp.base {
-			cp.base = 0 // Do a full copy: the replica lacks a snapshot that predates the base of the incremental resync.
-		}
 		return
 	}
 	p.role = syncing
@@ -169,14 +183,6 @@ func (c *Core) nextPhase(p *peer) {
 		cp.todo, cp.listedTo = make([]byte, wire.BitBytes(c.cfg.Size, c.cfg.Grain)), c.cfg.Size
 		cp.inFlight = slices.Clone(cp.todo)
 	}
-}
-
-// copySize returns the size of the snapshot or volume being copied.
-func (c *Core) copySize(p *peer) int64 {
-	if v := p.copy.view; v != nil {
-		return int64(v.GetSizeBytes())
-	}
-	return c.cfg.Size
 }
 
 // snapshotTaken redirects the running resyncs to a new snapshot. Each replica that was copying the
@@ -210,7 +216,7 @@ func (c *Core) list(p *peer) {
 	if cp.listing || cp.view == nil && c.changesUpTo(cp.mark) {
 		return
 	}
-	since, end := cp.base, c.copySize(p)
+	since, end := cp.base, c.cfg.Size
 	if cp.listedTo < cp.resumeTo {
 		since, end = cp.resumeBase, min(end, cp.resumeTo)
 	}
@@ -266,7 +272,7 @@ func (c *Core) advanceCopy(p *peer) {
 	if cp.ending {
 		return
 	}
-	size := c.copySize(p)
+	size := c.cfg.Size
 	if cp.listedTo < size {
 		c.list(p)
 		return
@@ -418,7 +424,7 @@ func (c *Core) snapshotCopied(o *op) {
 // recording.
 func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 	cp := p.copy
-	if p.role != catching && p.role != syncing || cp.listing || cp.listedTo < c.copySize(p) {
+	if p.role != catching && p.role != syncing || cp.listing || cp.listedTo < c.cfg.Size {
 		return f, false
 	}
 	to := int64(0)

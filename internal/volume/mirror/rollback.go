@@ -30,6 +30,8 @@ type rollback struct {
 	total    int64
 	flushing bool
 	flushed  bool
+	// stuck is set once an in-sync replica has turned out to lack the snapshot.
+	stuck bool
 }
 
 // due reports whether the volume's record requests a rollback that has not been marked as done.
@@ -45,7 +47,7 @@ func (c *Core) tryRollback() {
 		*r = rollback{snapshot: wanted}
 		c.startBlocked()
 	}
-	if wanted == 0 || r.snapshot != wanted || r.flushed || r.flushing {
+	if wanted == 0 || r.snapshot != wanted || r.flushed || r.flushing || r.stuck || !c.rosterStored() {
 		return
 	}
 	s := c.snapshotRecord(wanted)
@@ -105,6 +107,11 @@ func (c *Core) rollbackListed(o *op) {
 func (c *Core) reverted(o *op) {
 	c.rollback.chunks--
 	c.rollback.done += o.len
+	if o.missing && !c.rollback.stuck {
+		c.rollback.stuck = true
+		c.notify(argonv1.Severity_SEVERITY_ERROR, "rollback-failed",
+			"rollback failed: an in-sync replica lacks the snapshot; promote a replica to cancel the rollback")
+	}
 }
 
 // rollbackRecorded completes a rollback and unblocks client requests.

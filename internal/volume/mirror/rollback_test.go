@@ -26,7 +26,7 @@ func rollingBack(v *catalogv1.Volume, snapshot uint32) *catalogv1.Volume {
 // rollBackUntil starts a rollback to snapshot 1, and returns the unanswered request that has the given verb.
 func rollBackUntil(t *testing.T, c *Core, v *catalogv1.Volume, verb wire.Verb) []Effect {
 	t.Helper()
-	effects := c.RecordChanged(0, rollingBack(v, 1))
+	effects := storeRosters(c, c.RecordChanged(0, rollingBack(v, 1)))
 	for _, step := range []wire.Verb{wire.Changed, wire.Revert, wire.Flush} {
 		e, ok := sent(effects, step)
 		if !ok {
@@ -51,7 +51,7 @@ func TestCanceledRollback(t *testing.T) {
 			c := servingCore(t, v)
 			pending := rollBackUntil(t, c, v, verb)
 			c.Submit(0, &volume.Request{Op: volume.OpRead, Len: 4096, Data: make([]byte, 4096)})
-			c.RecordChanged(0, v)
+			storeRosters(c, c.RecordChanged(0, v))
 			answerAll(c, 0, pending)
 			if commitAll(t, c, proto.CloneOf(v)); len(c.blocked) > 0 {
 				t.Error("a request still waits for the rollback")
@@ -61,7 +61,7 @@ func TestCanceledRollback(t *testing.T) {
 			v := testVolume(inSyncState)
 			c := servingCore(t, v)
 			e, next := rollBackUntil(t, c, v, verb)[0], rollingBack(v, 2)
-			c.RecordChanged(0, next)
+			storeRosters(c, c.RecordChanged(0, next))
 			effects := slices.Clone(c.Reply(0, e.Peer, e.Session, e.ID, wire.Info{Incarnation: 1, Health: wire.Good}, nil))
 			if c.proposed != nil {
 				if err := Apply(next, c.SendProposal(), time.Unix(1, 0)); err != nil {
@@ -73,5 +73,15 @@ func TestCanceledRollback(t *testing.T) {
 				t.Errorf("the Core did not list the changes since snapshot 2: %+v", effects)
 			}
 		})
+	}
+}
+
+func TestRollbackToMissingSnapshotDoesNotSucceed(t *testing.T) {
+	v := testVolume(inSyncState)
+	c := servingCore(t, v)
+	e := rollBackUntil(t, c, v, wire.Revert)[0]
+	answerAll(c, 0, c.Reply(0, e.Peer, e.Session, e.ID, wire.Info{}, volume.ErrNoSnapshot))
+	if c.proposed != nil {
+		t.Errorf("the Core proposed %+v", c.proposed)
 	}
 }

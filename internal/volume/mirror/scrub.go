@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -290,13 +291,13 @@ func verdict(sums map[uint32]wire.Sum) scrubVerdict {
 func (c *Core) repair(r region) {
 	s := &c.scrub
 	s.repairing++
-	c.heal(r, func(f *finding) {
+	c.heal(r, func(f *volume.Finding) {
 		s.repairing--
 		switch {
 		case r.snapshot != 0 && c.snapshotRecord(r.snapshot) == nil:
 		case f == nil:
 			s.unresolvedCount++
-		case len(f.lost) > 0:
+		case len(f.Lost) > 0:
 			s.unresolvedCount++
 			s.lost++
 		default:

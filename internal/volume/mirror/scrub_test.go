@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
-// TestVerdict checks that only a failed checksum leads to a repair, and that verdict never guesses.
+// TestVerdict checks that only a failed checksum leads to a repair. Replicas that merely differ are left alone.
 func TestVerdict(t *testing.T) {
 	sum := func(state uint8, x byte) wire.Sum { return wire.Sum{State: state, Sum: [16]byte{x}} }
 	const (

@@ -2,8 +2,6 @@ package replica
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
@@ -35,10 +33,7 @@ func (s *Store) base(ref layer.BaseRef) (layer.Base, error) {
 
 // ReopenImage makes the replicas that read from an image use its new files.
 func (s *Store) ReopenImage(id string) {
-	s.mu.Lock()
-	list := slices.Collect(maps.Values(s.replicas))
-	s.mu.Unlock()
-	for _, r := range list {
+	for _, r := range s.all() {
 		if r.files.Superblock().Base.Image == id {
 			r.maintenance.Lock()
 			r.files.ReopenBase()

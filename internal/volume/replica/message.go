@@ -24,6 +24,9 @@ func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 	case wire.Repair:
 		err = s.Repair(m.Snapshot, m.Data, m.Off, m.Base == wire.IfRecorded)
 	case wire.Flush:
+		if roster, ok := m.Roster(); ok {
+			return info, s.storeRoster(roster)
+		}
 		if m.FUA {
 			return info, s.do((*Replica).checkpoint)
 		}
@@ -31,13 +34,17 @@ func (s *Session) Do(m *wire.Message) (info wire.Info, err error) {
 	case wire.Prepare:
 		err = s.PrepareSnapshot()
 	case wire.Snapshot:
-		err = s.Snapshot(m.Snapshot, m.Generation)
+		if err = s.raiseMinStamp(m.Base); err == nil {
+			err = s.Snapshot(m.Snapshot, m.Generation)
+		}
 	case wire.Resize:
 		err = s.Resize(m.Len)
 	case wire.BeginSync:
 		info, err = s.BeginSync(m.Base, m.Generation, m.Len)
 	case wire.EndSync:
-		err = s.EndSync()
+		if err = s.raiseMinStamp(m.Base); err == nil {
+			err = s.EndSync()
+		}
 	case wire.Close:
 		err = s.Close(true)
 	default:

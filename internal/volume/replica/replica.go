@@ -503,6 +503,17 @@ func (s *Session) BeginSync(base, generation uint64, size int64) (wire.Info, err
 	return info, nil
 }
 
+// raiseMinStamp durably makes all regions count as written in the given generation or later.
+func (s *Session) raiseMinStamp(generation uint64) error {
+	if generation <= s.r.files.Superblock().Generation {
+		return nil
+	}
+	return s.do(func(r *Replica) error {
+		err := r.files.Update(func(sb *layer.Superblock) { sb.Generation = max(sb.Generation, generation) })
+		return r.classifyError("raise the minimum stamp", err)
+	})
+}
+
 // EndSync flushes the replica and durably marks it as good.
 func (s *Session) EndSync() error {
 	return s.do(func(r *Replica) error {

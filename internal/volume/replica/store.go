@@ -115,6 +115,8 @@ type Store struct {
 
 	mu       sync.Mutex
 	replicas map[key]*Replica
+	// unreadable holds the replicas that Open has skipped.
+	unreadable map[key]bool
 	// suspended is closed while the disk is unresponsive, which ends all connections.
 	suspended chan struct{}
 }
@@ -127,7 +129,7 @@ type key struct {
 // Open opens the replicas in the directory. A replica that cannot be read is logged, left on disk,
 // and treated as missing.
 func Open(opts Options) (*Store, error) {
-	s := &Store{opts: opts, replicas: map[key]*Replica{}, suspended: make(chan struct{})}
+	s := &Store{opts: opts, replicas: map[key]*Replica{}, unreadable: map[key]bool{}, suspended: make(chan struct{})}
 	if err := opts.FS.MkdirAll(opts.Dir); err != nil {
 		return nil, fmt.Errorf("open replica store: %w", err)
 	}
@@ -172,6 +174,7 @@ func (s *Store) adopt(volumeID, name string) error {
 		return err
 	case err != nil:
 		s.opts.Log.Error("failed to open replica; treating it as lost", "volume", volumeID, "replica", id, "err", err)
+		s.unreadable[key{volumeID, uint32(id)}] = true
 		return nil
 	}
 	s.replicas[key{volumeID, uint32(id)}] = r
@@ -324,14 +327,17 @@ func (s *Store) Get(volumeID string, replicaID uint32) (*Replica, error) {
 	return r, nil
 }
 
+// all returns the store's replicas. Callers use them without the lock, so that a hung disk does not block lookups.
+func (s *Store) all() []*Replica {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.replicas))
+}
+
 // List returns the Info of every replica in the store.
 func (s *Store) List() []Info {
-	s.mu.Lock()
-	list := slices.Collect(maps.Values(s.replicas))
-	s.mu.Unlock()
-	// Call Info without the lock, so that a hung disk does not block lookups of other replicas.
 	var infos []Info
-	for _, r := range list {
+	for _, r := range s.all() {
 		infos = append(infos, r.Info())
 	}
 	return infos
@@ -373,6 +379,9 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 // discard deletes a replica's files, if any. It renames the directory first, so a partially deleted
 // replica is never found under its name.
 func (s *Store) discard(volumeID string, replicaID uint32) error {
+	s.mu.Lock()
+	delete(s.unreadable, key{volumeID, replicaID})
+	s.mu.Unlock()
 	dir := s.dirOf(volumeID, replicaID)
 	gone := path.Join(path.Dir(dir), ".old-"+path.Base(dir))
 	// Leftovers of an earlier attempt would make the rename fail.

@@ -60,7 +60,7 @@ func TestSnapshotSums(t *testing.T) {
 	if got := d.snapshotStates(s, 1); got != [2]uint8{same, same} {
 		t.Errorf("after deleting the newer snapshot: %v", got)
 	}
-	if names, err := d.fs.ReadDir("/volumes/v/1"); err != nil || len(names) != 7 {
+	if names, err := d.fs.ReadDir("/volumes/v/1"); err != nil || len(names) != 8 {
 		t.Errorf("%v, %v", names, err)
 	}
 
@@ -228,7 +228,12 @@ func TestReplicaGainsChecksums(t *testing.T) {
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
 	d.must(s.Close(true))
-	d.must(d.fs.RemoveAll("/volumes/v/1/layer-00000000.sums"))
+	for _, name := range []string{"layer-00000000.sums", "layer-00000001.sums", "sentinel.sums"} {
+		d.must(d.fs.RemoveAll("/volumes/v/1/" + name))
+		if _, err := layer.Open(d.fs, "/volumes/v/1", "", nil); (err == nil) != (name == "sentinel.sums") {
+			t.Fatalf("open after the removal of %s: %v", name, err)
+		}
+	}
 	d.restart()
 	d.restart()
 	s = d.openSession("v", 2)

@@ -27,7 +27,8 @@ const (
 	Trim
 	// Revert restores a range to its contents in the snapshot.
 	Revert
-	// Flush makes all completed requests durable. With FUA, it also makes their checksums durable.
+	// Flush makes all completed requests durable. With FUA, it also makes their checksums durable. See also
+	// Roster.Message.
 	Flush
 	// Changed returns a bitmap of the parts of a range that were written since the message's
 	// generation. For generation 0, it instead marks the parts that may contain non-zero data. Each

@@ -79,6 +79,11 @@ expect '^1000$' argon app exec web --instance 1 -- stat -c %u /data/user
 expect '^0$' argon app exec user -- stat -c %u /data/one
 expect 'Permission denied' argon app exec user -- sh -c 'echo user >/data/one'
 
+step "copy files"
+must argon cp -a /image/bin share/home:/copied
+must argon cp share/home:/copied /tmp/copied
+must cmp /image/bin/sh /tmp/copied/sh
+
 step "mount read-only"
 must argon app run reader --image web --stop-timeout 1s --share home:/data,ro -- sleep 9999
 expect '^one$' argon app exec reader -- cat /data/one

@@ -8,11 +8,14 @@ package simcluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -160,4 +163,20 @@ func (c *Cluster) Crash(ctx context.Context, name string, outage time.Duration) 
 		time.Sleep(outage)
 	}
 	return s.start(context.WithoutCancel(ctx))
+}
+
+// Rot overwrites the first bytes of a random file of the named server that matches a pattern, if there is one.
+func (c *Cluster) Rot(name, pattern string, rng *rand.Rand) error {
+	files, err := filepath.Glob(c.servers[name].path("") + "/" + pattern)
+	if len(files) == 0 {
+		return err
+	}
+	f, err := os.OpenFile(files[rng.IntN(len(files))], os.O_WRONLY, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	_, err = f.WriteString("bit rot!")
+	return errors.Join(err, f.Close())
 }

@@ -79,6 +79,7 @@ type daemon struct {
 	images      *image.Store
 	disks       *storage.Disks
 	mirror      *mirror.Store
+	local       *local.Store
 	peers       peers
 	admin, peer *bufconn.Listener
 	listening   []*http.Server
@@ -199,14 +200,15 @@ func (d *daemon) openStores() (volume.Store, agentvolume.Driver, error) {
 		ServerID: d.id, ClusterID: env.View.State().Cluster.GetId(), Replicas: d.disks.Replicas(),
 		Connect: noDataPort, Catalog: records, View: view, Group: barrier, Log: env.Log,
 	}
-	files, err := local.Open(local.Options{
+	var err error
+	d.local, err = local.Open(local.Options{
 		ServerID: d.id, FS: layer.OS{}, Dir: d.path("local"), RunDir: d.path("run"),
-		Catalog: records, View: view, Log: env.Log,
+		Catalog: records, View: view, Log: env.Log, OnMismatch: func() {},
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	stores := volume.NewRegistry(directMirror{d.mirror, d.cluster}, files)
+	stores := volume.NewRegistry(directMirror{d.mirror, d.cluster}, d.local)
 	return stores, volumes{barrier, &restore.Attacher{
 		Stores:  &move.Attacher{Stores: stores, Catalog: records, View: view, Note: note},
 		Catalog: records, View: view, Source: backups.RestoreSource{Env: d.Env}, Note: note,
@@ -225,13 +227,13 @@ func (d *daemon) newAgent() (*agent.Agent, error) {
 		return nil, err
 	}
 	a := agent.New(agent.Options{
-		ServerID: d.id, Store: env.Store, View: env.View, Now: time.Now, Log: env.Log, Dirs: dirs, ImagePath: d.images.Path,
+		ServerID: d.id, Store: env.Store, View: env.View, Now: time.Now, Log: env.Log, Dirs: dirs, ImagePath: d.images.VerifiedPath,
 		Gate: stub{}, Space: stub{}, Ports: stub{}, Networks: stub{}, Seeds: stub{}, Transport: d.peers,
 		Volumes: driver, Replicas: storage.NewReplicas(stores, d.mirror, d.disks, d.path("leftovers")),
 		Images:      images{imagestore.Store{Images: d.images, Apps: apps, Replicas: d.disks.Replicas()}, d.cluster},
 		Hypervisors: hypervisor.NewRegistry(machines{&d.machines}, containers{&d.containers}),
 	})
-	env.Images, env.Volumes = d.images, backend.Volumes{Agent: a, Mirror: d.mirror}
+	env.Images, env.Volumes = d.images, backend.Volumes{Agent: a, Mirror: d.mirror, Local: d.local, Disks: d.disks.Replicas()}
 	env.Guests, env.Instances = backend.Guests{Agent: a}, backend.Instances{Agent: a, View: env.View}
 	noSockets := func() []string { return nil }
 	env.HostResources = backend.Host{Agent: a, Dirs: dirs, Mounts: &hostmount.Table{}, VolumeSockets: noSockets}.Resources

@@ -31,8 +31,8 @@ const diskBytes = 100 << 30
 type stub struct{}
 
 func (stub) Allowed(int64) bool               { return true }
-func (stub) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{}} }
-func (stub) Retire(string) error              { return nil }
+func (stub) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{Encrypted: true}} }
+func (stub) Retire(string, bool) error        { return nil }
 func (stub) Close(string)                     {}
 func (stub) Release(*catalogv1.Machine) error { return nil }
 

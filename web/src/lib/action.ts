@@ -151,6 +151,7 @@ export const storeField: Field = {
   options: () => ["mirror", ...names(live.store.all)],
   placeholder: "Cluster default",
 };
+export const encryptField: Field = { label: "Encrypt", type: "checkbox", flag: "encrypt" };
 export const networkField: Field = {
   label: "Network",
   flag: "network",

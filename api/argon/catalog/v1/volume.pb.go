@@ -103,6 +103,11 @@ type Volume struct {
 	LostRanges []*v1.ByteRange `protobuf:"bytes,34,rep,name=lost_ranges,json=lostRanges,proto3" json:"lost_ranges,omitempty"`
 	// Written by the primary. It may include ranges of deleted snapshots.
 	DamagedRanges []*v1.DamagedRange `protobuf:"bytes,35,rep,name=damaged_ranges,json=damagedRanges,proto3" json:"damaged_ranges,omitempty"`
+	// Set while the record may be older than the replicas. The volume cannot be attached, and its replicas are left alone.
+	Recovery *VolumeRecovery `protobuf:"bytes,36,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	// The generation of the roster from which the last recovery continued. A replica whose roster lies between this
+	// generation and history_id has writes that the volume lacks.
+	RecoveredFrom uint64 `protobuf:"varint,37,opt,name=recovered_from,json=recoveredFrom,proto3" json:"recovered_from,omitempty"`
 	// Always unset in the catalog. The write path derives it from the other fields.
 	Spec          *v1.VolumeSpec `protobuf:"bytes,50,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -391,9 +396,78 @@ func (x *Volume) GetDamagedRanges() []*v1.DamagedRange {
 	return nil
 }
 
+func (x *Volume) GetRecovery() *VolumeRecovery {
+	if x != nil {
+		return x.Recovery
+	}
+	return nil
+}
+
+func (x *Volume) GetRecoveredFrom() uint64 {
+	if x != nil {
+		return x.RecoveredFrom
+	}
+	return 0
+}
+
 func (x *Volume) GetSpec() *v1.VolumeSpec {
 	if x != nil {
 		return x.Spec
+	}
+	return nil
+}
+
+// VolumeRecovery asks the leader to rebuild a volume's record from its replicas.
+type VolumeRecovery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The generation up to which the record is correct.
+	Generation uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	// Why the record cannot be rebuilt yet.
+	Obstacle      *v1.Hint `protobuf:"bytes,2,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeRecovery) Reset() {
+	*x = VolumeRecovery{}
+	mi := &file_argon_catalog_v1_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeRecovery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeRecovery) ProtoMessage() {}
+
+func (x *VolumeRecovery) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeRecovery.ProtoReflect.Descriptor instead.
+func (*VolumeRecovery) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *VolumeRecovery) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *VolumeRecovery) GetObstacle() *v1.Hint {
+	if x != nil {
+		return x.Obstacle
 	}
 	return nil
 }
@@ -402,7 +476,7 @@ var File_argon_catalog_v1_volume_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/volume.proto\x12\x10argon.catalog.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\"\xe2\v\n" +
+	"\x1dargon/catalog/v1/volume.proto\x12\x10argon.catalog.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\"\xc7\f\n" +
 	"\x06Volume\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -451,8 +525,15 @@ const file_argon_catalog_v1_volume_proto_rawDesc = "" +
 	"originalId\x124\n" +
 	"\vlost_ranges\x18\" \x03(\v2\x13.argon.v1.ByteRangeR\n" +
 	"lostRanges\x12=\n" +
-	"\x0edamaged_ranges\x18# \x03(\v2\x16.argon.v1.DamagedRangeR\rdamagedRanges\x12(\n" +
-	"\x04spec\x182 \x01(\v2\x14.argon.v1.VolumeSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x0edamaged_ranges\x18# \x03(\v2\x16.argon.v1.DamagedRangeR\rdamagedRanges\x12<\n" +
+	"\brecovery\x18$ \x01(\v2 .argon.catalog.v1.VolumeRecoveryR\brecovery\x12%\n" +
+	"\x0erecovered_from\x18% \x01(\x04R\rrecoveredFrom\x12(\n" +
+	"\x04spec\x182 \x01(\v2\x14.argon.v1.VolumeSpecR\x04spec\"\\\n" +
+	"\x0eVolumeRecovery\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12*\n" +
+	"\bobstacle\x18\x02 \x01(\v2\x0e.argon.v1.HintR\bobstacleB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_volume_proto_rawDescOnce sync.Once
@@ -466,50 +547,54 @@ func file_argon_catalog_v1_volume_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_volume_proto_rawDescData
 }
 
-var file_argon_catalog_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_argon_catalog_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_argon_catalog_v1_volume_proto_goTypes = []any{
 	(*Volume)(nil),           // 0: argon.catalog.v1.Volume
-	(*v1.Meta)(nil),          // 1: argon.v1.Meta
-	(*v1.Replica)(nil),       // 2: argon.v1.Replica
-	(*v1.Attachment)(nil),    // 3: argon.v1.Attachment
-	(*v1.Snapshot)(nil),      // 4: argon.v1.Snapshot
-	(*v1.Base)(nil),          // 5: argon.v1.Base
-	(*v1.Scrub)(nil),         // 6: argon.v1.Scrub
-	(v1.VolumeStore)(0),      // 7: argon.v1.VolumeStore
-	(v1.Medium)(0),           // 8: argon.v1.Medium
-	(v1.VolumeTrust)(0),      // 9: argon.v1.VolumeTrust
-	(*v1.Storage)(nil),       // 10: argon.v1.Storage
-	(*v1.DaemonRun)(nil),     // 11: argon.v1.DaemonRun
-	(*v1.RbdImage)(nil),      // 12: argon.v1.RbdImage
-	(*v1.VolumeMove)(nil),    // 13: argon.v1.VolumeMove
-	(*v1.VolumeRestore)(nil), // 14: argon.v1.VolumeRestore
-	(*v1.ByteRange)(nil),     // 15: argon.v1.ByteRange
-	(*v1.DamagedRange)(nil),  // 16: argon.v1.DamagedRange
-	(*v1.VolumeSpec)(nil),    // 17: argon.v1.VolumeSpec
+	(*VolumeRecovery)(nil),   // 1: argon.catalog.v1.VolumeRecovery
+	(*v1.Meta)(nil),          // 2: argon.v1.Meta
+	(*v1.Replica)(nil),       // 3: argon.v1.Replica
+	(*v1.Attachment)(nil),    // 4: argon.v1.Attachment
+	(*v1.Snapshot)(nil),      // 5: argon.v1.Snapshot
+	(*v1.Base)(nil),          // 6: argon.v1.Base
+	(*v1.Scrub)(nil),         // 7: argon.v1.Scrub
+	(v1.VolumeStore)(0),      // 8: argon.v1.VolumeStore
+	(v1.Medium)(0),           // 9: argon.v1.Medium
+	(v1.VolumeTrust)(0),      // 10: argon.v1.VolumeTrust
+	(*v1.Storage)(nil),       // 11: argon.v1.Storage
+	(*v1.DaemonRun)(nil),     // 12: argon.v1.DaemonRun
+	(*v1.RbdImage)(nil),      // 13: argon.v1.RbdImage
+	(*v1.VolumeMove)(nil),    // 14: argon.v1.VolumeMove
+	(*v1.VolumeRestore)(nil), // 15: argon.v1.VolumeRestore
+	(*v1.ByteRange)(nil),     // 16: argon.v1.ByteRange
+	(*v1.DamagedRange)(nil),  // 17: argon.v1.DamagedRange
+	(*v1.VolumeSpec)(nil),    // 18: argon.v1.VolumeSpec
+	(*v1.Hint)(nil),          // 19: argon.v1.Hint
 }
 var file_argon_catalog_v1_volume_proto_depIdxs = []int32{
-	1,  // 0: argon.catalog.v1.Volume.meta:type_name -> argon.v1.Meta
-	2,  // 1: argon.catalog.v1.Volume.replicas:type_name -> argon.v1.Replica
-	3,  // 2: argon.catalog.v1.Volume.attachment:type_name -> argon.v1.Attachment
-	4,  // 3: argon.catalog.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
-	5,  // 4: argon.catalog.v1.Volume.base:type_name -> argon.v1.Base
-	6,  // 5: argon.catalog.v1.Volume.scrub:type_name -> argon.v1.Scrub
-	7,  // 6: argon.catalog.v1.Volume.store:type_name -> argon.v1.VolumeStore
-	8,  // 7: argon.catalog.v1.Volume.medium:type_name -> argon.v1.Medium
-	9,  // 8: argon.catalog.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
-	10, // 9: argon.catalog.v1.Volume.storage:type_name -> argon.v1.Storage
-	11, // 10: argon.catalog.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
-	12, // 11: argon.catalog.v1.Volume.rbd_images:type_name -> argon.v1.RbdImage
-	13, // 12: argon.catalog.v1.Volume.move:type_name -> argon.v1.VolumeMove
-	14, // 13: argon.catalog.v1.Volume.restore:type_name -> argon.v1.VolumeRestore
-	15, // 14: argon.catalog.v1.Volume.lost_ranges:type_name -> argon.v1.ByteRange
-	16, // 15: argon.catalog.v1.Volume.damaged_ranges:type_name -> argon.v1.DamagedRange
-	17, // 16: argon.catalog.v1.Volume.spec:type_name -> argon.v1.VolumeSpec
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	2,  // 0: argon.catalog.v1.Volume.meta:type_name -> argon.v1.Meta
+	3,  // 1: argon.catalog.v1.Volume.replicas:type_name -> argon.v1.Replica
+	4,  // 2: argon.catalog.v1.Volume.attachment:type_name -> argon.v1.Attachment
+	5,  // 3: argon.catalog.v1.Volume.snapshots:type_name -> argon.v1.Snapshot
+	6,  // 4: argon.catalog.v1.Volume.base:type_name -> argon.v1.Base
+	7,  // 5: argon.catalog.v1.Volume.scrub:type_name -> argon.v1.Scrub
+	8,  // 6: argon.catalog.v1.Volume.store:type_name -> argon.v1.VolumeStore
+	9,  // 7: argon.catalog.v1.Volume.medium:type_name -> argon.v1.Medium
+	10, // 8: argon.catalog.v1.Volume.trust:type_name -> argon.v1.VolumeTrust
+	11, // 9: argon.catalog.v1.Volume.storage:type_name -> argon.v1.Storage
+	12, // 10: argon.catalog.v1.Volume.temporary_for:type_name -> argon.v1.DaemonRun
+	13, // 11: argon.catalog.v1.Volume.rbd_images:type_name -> argon.v1.RbdImage
+	14, // 12: argon.catalog.v1.Volume.move:type_name -> argon.v1.VolumeMove
+	15, // 13: argon.catalog.v1.Volume.restore:type_name -> argon.v1.VolumeRestore
+	16, // 14: argon.catalog.v1.Volume.lost_ranges:type_name -> argon.v1.ByteRange
+	17, // 15: argon.catalog.v1.Volume.damaged_ranges:type_name -> argon.v1.DamagedRange
+	1,  // 16: argon.catalog.v1.Volume.recovery:type_name -> argon.catalog.v1.VolumeRecovery
+	18, // 17: argon.catalog.v1.Volume.spec:type_name -> argon.v1.VolumeSpec
+	19, // 18: argon.catalog.v1.VolumeRecovery.obstacle:type_name -> argon.v1.Hint
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_volume_proto_init() }
@@ -523,7 +608,7 @@ func file_argon_catalog_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_volume_proto_rawDesc), len(file_argon_catalog_v1_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

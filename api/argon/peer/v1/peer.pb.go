@@ -1336,6 +1336,263 @@ func (x *FetchSecretValueResponse) GetValue() []byte {
 	return nil
 }
 
+type FetchDiskKeyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	KeyId         string                 `protobuf:"bytes,1,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchDiskKeyRequest) Reset() {
+	*x = FetchDiskKeyRequest{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchDiskKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchDiskKeyRequest) ProtoMessage() {}
+
+func (x *FetchDiskKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchDiskKeyRequest.ProtoReflect.Descriptor instead.
+func (*FetchDiskKeyRequest) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *FetchDiskKeyRequest) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
+type FetchDiskKeyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FetchDiskKeyResponse) Reset() {
+	*x = FetchDiskKeyResponse{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FetchDiskKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FetchDiskKeyResponse) ProtoMessage() {}
+
+func (x *FetchDiskKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FetchDiskKeyResponse.ProtoReflect.Descriptor instead.
+func (*FetchDiskKeyResponse) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *FetchDiskKeyResponse) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type DestroyDiskKeyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	KeyId         string                 `protobuf:"bytes,1,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DestroyDiskKeyRequest) Reset() {
+	*x = DestroyDiskKeyRequest{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DestroyDiskKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DestroyDiskKeyRequest) ProtoMessage() {}
+
+func (x *DestroyDiskKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DestroyDiskKeyRequest.ProtoReflect.Descriptor instead.
+func (*DestroyDiskKeyRequest) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DestroyDiskKeyRequest) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
+type DestroyDiskKeyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DestroyDiskKeyResponse) Reset() {
+	*x = DestroyDiskKeyResponse{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DestroyDiskKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DestroyDiskKeyResponse) ProtoMessage() {}
+
+func (x *DestroyDiskKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DestroyDiskKeyResponse.ProtoReflect.Descriptor instead.
+func (*DestroyDiskKeyResponse) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+}
+
+type RekeyDiskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	KeyId string                 `protobuf:"bytes,1,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	// The new passphrase, and then the old ones, one per line.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RekeyDiskRequest) Reset() {
+	*x = RekeyDiskRequest{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RekeyDiskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RekeyDiskRequest) ProtoMessage() {}
+
+func (x *RekeyDiskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RekeyDiskRequest.ProtoReflect.Descriptor instead.
+func (*RekeyDiskRequest) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *RekeyDiskRequest) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
+func (x *RekeyDiskRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+type RekeyDiskResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RekeyDiskResponse) Reset() {
+	*x = RekeyDiskResponse{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RekeyDiskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RekeyDiskResponse) ProtoMessage() {}
+
+func (x *RekeyDiskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RekeyDiskResponse.ProtoReflect.Descriptor instead.
+func (*RekeyDiskResponse) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+}
+
 type IntroduceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Self          *v1.ServerEndpoint     `protobuf:"bytes,1,opt,name=self,proto3" json:"self,omitempty"`
@@ -1345,7 +1602,7 @@ type IntroduceRequest struct {
 
 func (x *IntroduceRequest) Reset() {
 	*x = IntroduceRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1614,7 @@ func (x *IntroduceRequest) String() string {
 func (*IntroduceRequest) ProtoMessage() {}
 
 func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1627,7 @@ func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceRequest.ProtoReflect.Descriptor instead.
 func (*IntroduceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *IntroduceRequest) GetSelf() *v1.ServerEndpoint {
@@ -1391,7 +1648,7 @@ type IntroduceResponse struct {
 
 func (x *IntroduceResponse) Reset() {
 	*x = IntroduceResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1403,7 +1660,7 @@ func (x *IntroduceResponse) String() string {
 func (*IntroduceResponse) ProtoMessage() {}
 
 func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1416,7 +1673,7 @@ func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceResponse.ProtoReflect.Descriptor instead.
 func (*IntroduceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *IntroduceResponse) GetSelf() *v1.ServerEndpoint {
@@ -1441,7 +1698,7 @@ type GetNicCountersRequest struct {
 
 func (x *GetNicCountersRequest) Reset() {
 	*x = GetNicCountersRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1710,7 @@ func (x *GetNicCountersRequest) String() string {
 func (*GetNicCountersRequest) ProtoMessage() {}
 
 func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1723,7 @@ func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNicCountersRequest.ProtoReflect.Descriptor instead.
 func (*GetNicCountersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 type GetNicCountersResponse struct {
@@ -1479,7 +1736,7 @@ type GetNicCountersResponse struct {
 
 func (x *GetNicCountersResponse) Reset() {
 	*x = GetNicCountersResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1748,7 @@ func (x *GetNicCountersResponse) String() string {
 func (*GetNicCountersResponse) ProtoMessage() {}
 
 func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,12 +1761,110 @@ func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNicCountersResponse.ProtoReflect.Descriptor instead.
 func (*GetNicCountersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GetNicCountersResponse) GetSpoofedPackets() map[string]uint64 {
 	if x != nil {
 		return x.SpoofedPackets
+	}
+	return nil
+}
+
+type ListReplicasRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListReplicasRequest) Reset() {
+	*x = ListReplicasRequest{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListReplicasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListReplicasRequest) ProtoMessage() {}
+
+func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListReplicasRequest.ProtoReflect.Descriptor instead.
+func (*ListReplicasRequest) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{34}
+}
+
+type ListReplicasResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Replicas []*v1.FoundReplica     `protobuf:"bytes,1,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// The disks that were searched.
+	Disks []string `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
+	// The volumes that have a replica whose metadata cannot be read.
+	UnreadableVolumeIds []string `protobuf:"bytes,3,rep,name=unreadable_volume_ids,json=unreadableVolumeIds,proto3" json:"unreadable_volume_ids,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *ListReplicasResponse) Reset() {
+	*x = ListReplicasResponse{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListReplicasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListReplicasResponse) ProtoMessage() {}
+
+func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListReplicasResponse.ProtoReflect.Descriptor instead.
+func (*ListReplicasResponse) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *ListReplicasResponse) GetReplicas() []*v1.FoundReplica {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *ListReplicasResponse) GetDisks() []string {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *ListReplicasResponse) GetUnreadableVolumeIds() []string {
+	if x != nil {
+		return x.UnreadableVolumeIds
 	}
 	return nil
 }
@@ -1522,7 +1877,7 @@ type GetHostResourcesRequest struct {
 
 func (x *GetHostResourcesRequest) Reset() {
 	*x = GetHostResourcesRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1889,7 @@ func (x *GetHostResourcesRequest) String() string {
 func (*GetHostResourcesRequest) ProtoMessage() {}
 
 func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1902,7 @@ func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostResourcesRequest.ProtoReflect.Descriptor instead.
 func (*GetHostResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{36}
 }
 
 type GetHostResourcesResponse struct {
@@ -1559,7 +1914,7 @@ type GetHostResourcesResponse struct {
 
 func (x *GetHostResourcesResponse) Reset() {
 	*x = GetHostResourcesResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1926,7 @@ func (x *GetHostResourcesResponse) String() string {
 func (*GetHostResourcesResponse) ProtoMessage() {}
 
 func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1939,7 @@ func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostResourcesResponse.ProtoReflect.Descriptor instead.
 func (*GetHostResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetHostResourcesResponse) GetResources() []*HostResource {
@@ -1606,7 +1961,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1973,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1986,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Series) GetId() string {
@@ -1662,7 +2017,7 @@ type HostResource struct {
 
 func (x *HostResource) Reset() {
 	*x = HostResource{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +2029,7 @@ func (x *HostResource) String() string {
 func (*HostResource) ProtoMessage() {}
 
 func (x *HostResource) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +2042,7 @@ func (x *HostResource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostResource.ProtoReflect.Descriptor instead.
 func (*HostResource) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HostResource) GetType() HostResourceType {
@@ -1793,7 +2148,18 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
 	"\x18FetchSecretValueResponse\x12\x19\n" +
-	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value\"@\n" +
+	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value\",\n" +
+	"\x13FetchDiskKeyRequest\x12\x15\n" +
+	"\x06key_id\x18\x01 \x01(\tR\x05keyId\"-\n" +
+	"\x14FetchDiskKeyResponse\x12\x15\n" +
+	"\x03key\x18\x01 \x01(\tB\x03\x80\x01\x01R\x03key\".\n" +
+	"\x15DestroyDiskKeyRequest\x12\x15\n" +
+	"\x06key_id\x18\x01 \x01(\tR\x05keyId\"\x18\n" +
+	"\x16DestroyDiskKeyResponse\"@\n" +
+	"\x10RekeyDiskRequest\x12\x15\n" +
+	"\x06key_id\x18\x01 \x01(\tR\x05keyId\x12\x15\n" +
+	"\x03key\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03key\"\x13\n" +
+	"\x11RekeyDiskResponse\"@\n" +
 	"\x10IntroduceRequest\x12,\n" +
 	"\x04self\x18\x01 \x01(\v2\x18.argon.v1.ServerEndpointR\x04self\"s\n" +
 	"\x11IntroduceResponse\x12,\n" +
@@ -1804,7 +2170,12 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x0fspoofed_packets\x18\x01 \x03(\v29.argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntryR\x0espoofedPackets\x1aA\n" +
 	"\x13SpoofedPacketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x19\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x15\n" +
+	"\x13ListReplicasRequest\"\x94\x01\n" +
+	"\x14ListReplicasResponse\x122\n" +
+	"\breplicas\x18\x01 \x03(\v2\x16.argon.v1.FoundReplicaR\breplicas\x12\x14\n" +
+	"\x05disks\x18\x02 \x03(\tR\x05disks\x122\n" +
+	"\x15unreadable_volume_ids\x18\x03 \x03(\tR\x13unreadableVolumeIds\"\x19\n" +
 	"\x17GetHostResourcesRequest\"U\n" +
 	"\x18GetHostResourcesResponse\x129\n" +
 	"\tresources\x18\x01 \x03(\v2\x1b.argon.peer.v1.HostResourceR\tresources\"D\n" +
@@ -1821,7 +2192,7 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x1aHOST_RESOURCE_TYPE_REPLICA\x10\x01\x12\x1e\n" +
 	"\x1aHOST_RESOURCE_TYPE_PROCESS\x10\x02\x12\x1c\n" +
 	"\x18HOST_RESOURCE_TYPE_MOUNT\x10\x03\x12\x1d\n" +
-	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\xd1\r\n" +
+	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\xfe\x10\n" +
 	"\vPeerService\x12\x8a\x01\n" +
 	"\x12SignAppCertificate\x12(.argon.peer.v1.SignAppCertificateRequest\x1a).argon.peer.v1.SignAppCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
 	"\amachine\x10\x03\x18\x03 \x022\n" +
@@ -1850,10 +2221,18 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x06secret\x10\x03\x18\x03\x12\x84\x01\n" +
 	"\x10FetchSecretValue\x12&.argon.peer.v1.FetchSecretValueRequest\x1a'.argon.peer.v1.FetchSecretValueResponse\"\x1f\x8a\xb5\x18\x1b\n" +
 	"\amachine\x10\x03\x18\x03 \x022\n" +
-	"machine_id\x12b\n" +
+	"machine_id\x12k\n" +
+	"\fFetchDiskKey\x12\".argon.peer.v1.FetchDiskKeyRequest\x1a#.argon.peer.v1.FetchDiskKeyResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06secret\x10\x03\x18\x03 \x01\x12q\n" +
+	"\x0eDestroyDiskKey\x12$.argon.peer.v1.DestroyDiskKeyRequest\x1a%.argon.peer.v1.DestroyDiskKeyResponse\"\x12\x8a\xb5\x18\x0e\n" +
+	"\x06secret\x10\b\x18\x03 \x01\x12`\n" +
+	"\tRekeyDisk\x12\x1f.argon.peer.v1.RekeyDiskRequest\x1a .argon.peer.v1.RekeyDiskResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06secret\x10\a\x18\x03\x12b\n" +
 	"\tIntroduce\x12\x1f.argon.peer.v1.IntroduceRequest\x1a .argon.peer.v1.IntroduceResponse\"\x12\x8a\xb5\x18\x0e\n" +
 	"\x06server\x10\x01\x18\x03 \x01\x12o\n" +
 	"\x0eGetNicCounters\x12$.argon.peer.v1.GetNicCountersRequest\x1a%.argon.peer.v1.GetNicCountersResponse\"\x10\x8a\xb5\x18\f\n" +
+	"\x06server\x10\x01\x18\x03\x12i\n" +
+	"\fListReplicas\x12\".argon.peer.v1.ListReplicasRequest\x1a#.argon.peer.v1.ListReplicasResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x01\x18\x03\x12u\n" +
 	"\x10GetHostResources\x12&.argon.peer.v1.GetHostResourcesRequest\x1a'.argon.peer.v1.GetHostResourcesResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x01\x18\x03B9Z7github.com/argon-cluster/argon/api/argon/peer/v1;peerv1b\x06proto3"
@@ -1871,7 +2250,7 @@ func file_argon_peer_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_peer_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_argon_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_argon_peer_v1_peer_proto_goTypes = []any{
 	(HostResourceType)(0),              // 0: argon.peer.v1.HostResourceType
 	(*SignAppCertificateRequest)(nil),  // 1: argon.peer.v1.SignAppCertificateRequest
@@ -1898,63 +2277,81 @@ var file_argon_peer_v1_peer_proto_goTypes = []any{
 	(*FetchSecretKeyResponse)(nil),     // 22: argon.peer.v1.FetchSecretKeyResponse
 	(*FetchSecretValueRequest)(nil),    // 23: argon.peer.v1.FetchSecretValueRequest
 	(*FetchSecretValueResponse)(nil),   // 24: argon.peer.v1.FetchSecretValueResponse
-	(*IntroduceRequest)(nil),           // 25: argon.peer.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),          // 26: argon.peer.v1.IntroduceResponse
-	(*GetNicCountersRequest)(nil),      // 27: argon.peer.v1.GetNicCountersRequest
-	(*GetNicCountersResponse)(nil),     // 28: argon.peer.v1.GetNicCountersResponse
-	(*GetHostResourcesRequest)(nil),    // 29: argon.peer.v1.GetHostResourcesRequest
-	(*GetHostResourcesResponse)(nil),   // 30: argon.peer.v1.GetHostResourcesResponse
-	(*Series)(nil),                     // 31: argon.peer.v1.Series
-	(*HostResource)(nil),               // 32: argon.peer.v1.HostResource
-	nil,                                // 33: argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	(*v1.ServerEndpoint)(nil),          // 34: argon.v1.ServerEndpoint
-	(*v1.Sample)(nil),                  // 35: argon.v1.Sample
+	(*FetchDiskKeyRequest)(nil),        // 25: argon.peer.v1.FetchDiskKeyRequest
+	(*FetchDiskKeyResponse)(nil),       // 26: argon.peer.v1.FetchDiskKeyResponse
+	(*DestroyDiskKeyRequest)(nil),      // 27: argon.peer.v1.DestroyDiskKeyRequest
+	(*DestroyDiskKeyResponse)(nil),     // 28: argon.peer.v1.DestroyDiskKeyResponse
+	(*RekeyDiskRequest)(nil),           // 29: argon.peer.v1.RekeyDiskRequest
+	(*RekeyDiskResponse)(nil),          // 30: argon.peer.v1.RekeyDiskResponse
+	(*IntroduceRequest)(nil),           // 31: argon.peer.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),          // 32: argon.peer.v1.IntroduceResponse
+	(*GetNicCountersRequest)(nil),      // 33: argon.peer.v1.GetNicCountersRequest
+	(*GetNicCountersResponse)(nil),     // 34: argon.peer.v1.GetNicCountersResponse
+	(*ListReplicasRequest)(nil),        // 35: argon.peer.v1.ListReplicasRequest
+	(*ListReplicasResponse)(nil),       // 36: argon.peer.v1.ListReplicasResponse
+	(*GetHostResourcesRequest)(nil),    // 37: argon.peer.v1.GetHostResourcesRequest
+	(*GetHostResourcesResponse)(nil),   // 38: argon.peer.v1.GetHostResourcesResponse
+	(*Series)(nil),                     // 39: argon.peer.v1.Series
+	(*HostResource)(nil),               // 40: argon.peer.v1.HostResource
+	nil,                                // 41: argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	(*v1.ServerEndpoint)(nil),          // 42: argon.v1.ServerEndpoint
+	(*v1.FoundReplica)(nil),            // 43: argon.v1.FoundReplica
+	(*v1.Sample)(nil),                  // 44: argon.v1.Sample
 }
 var file_argon_peer_v1_peer_proto_depIdxs = []int32{
-	31, // 0: argon.peer.v1.PushSamplesRequest.series:type_name -> argon.peer.v1.Series
-	31, // 1: argon.peer.v1.FetchSamplesResponse.series:type_name -> argon.peer.v1.Series
-	34, // 2: argon.peer.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	34, // 3: argon.peer.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	34, // 4: argon.peer.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	33, // 5: argon.peer.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	32, // 6: argon.peer.v1.GetHostResourcesResponse.resources:type_name -> argon.peer.v1.HostResource
-	35, // 7: argon.peer.v1.Series.samples:type_name -> argon.v1.Sample
-	0,  // 8: argon.peer.v1.HostResource.type:type_name -> argon.peer.v1.HostResourceType
-	1,  // 9: argon.peer.v1.PeerService.SignAppCertificate:input_type -> argon.peer.v1.SignAppCertificateRequest
-	3,  // 10: argon.peer.v1.PeerService.MapSnapshot:input_type -> argon.peer.v1.MapSnapshotRequest
-	5,  // 11: argon.peer.v1.PeerService.ReadSnapshot:input_type -> argon.peer.v1.ReadSnapshotRequest
-	7,  // 12: argon.peer.v1.PeerService.MapRestore:input_type -> argon.peer.v1.MapRestoreRequest
-	9,  // 13: argon.peer.v1.PeerService.ReadRestore:input_type -> argon.peer.v1.ReadRestoreRequest
-	11, // 14: argon.peer.v1.PeerService.FetchImage:input_type -> argon.peer.v1.FetchImageRequest
-	13, // 15: argon.peer.v1.PeerService.CheckImageAccess:input_type -> argon.peer.v1.CheckImageAccessRequest
-	15, // 16: argon.peer.v1.PeerService.CheckXenBoot:input_type -> argon.peer.v1.CheckXenBootRequest
-	17, // 17: argon.peer.v1.PeerService.PushSamples:input_type -> argon.peer.v1.PushSamplesRequest
-	19, // 18: argon.peer.v1.PeerService.FetchSamples:input_type -> argon.peer.v1.FetchSamplesRequest
-	21, // 19: argon.peer.v1.PeerService.FetchSecretKey:input_type -> argon.peer.v1.FetchSecretKeyRequest
-	23, // 20: argon.peer.v1.PeerService.FetchSecretValue:input_type -> argon.peer.v1.FetchSecretValueRequest
-	25, // 21: argon.peer.v1.PeerService.Introduce:input_type -> argon.peer.v1.IntroduceRequest
-	27, // 22: argon.peer.v1.PeerService.GetNicCounters:input_type -> argon.peer.v1.GetNicCountersRequest
-	29, // 23: argon.peer.v1.PeerService.GetHostResources:input_type -> argon.peer.v1.GetHostResourcesRequest
-	2,  // 24: argon.peer.v1.PeerService.SignAppCertificate:output_type -> argon.peer.v1.SignAppCertificateResponse
-	4,  // 25: argon.peer.v1.PeerService.MapSnapshot:output_type -> argon.peer.v1.MapSnapshotResponse
-	6,  // 26: argon.peer.v1.PeerService.ReadSnapshot:output_type -> argon.peer.v1.ReadSnapshotResponse
-	8,  // 27: argon.peer.v1.PeerService.MapRestore:output_type -> argon.peer.v1.MapRestoreResponse
-	10, // 28: argon.peer.v1.PeerService.ReadRestore:output_type -> argon.peer.v1.ReadRestoreResponse
-	12, // 29: argon.peer.v1.PeerService.FetchImage:output_type -> argon.peer.v1.FetchImageResponse
-	14, // 30: argon.peer.v1.PeerService.CheckImageAccess:output_type -> argon.peer.v1.CheckImageAccessResponse
-	16, // 31: argon.peer.v1.PeerService.CheckXenBoot:output_type -> argon.peer.v1.CheckXenBootResponse
-	18, // 32: argon.peer.v1.PeerService.PushSamples:output_type -> argon.peer.v1.PushSamplesResponse
-	20, // 33: argon.peer.v1.PeerService.FetchSamples:output_type -> argon.peer.v1.FetchSamplesResponse
-	22, // 34: argon.peer.v1.PeerService.FetchSecretKey:output_type -> argon.peer.v1.FetchSecretKeyResponse
-	24, // 35: argon.peer.v1.PeerService.FetchSecretValue:output_type -> argon.peer.v1.FetchSecretValueResponse
-	26, // 36: argon.peer.v1.PeerService.Introduce:output_type -> argon.peer.v1.IntroduceResponse
-	28, // 37: argon.peer.v1.PeerService.GetNicCounters:output_type -> argon.peer.v1.GetNicCountersResponse
-	30, // 38: argon.peer.v1.PeerService.GetHostResources:output_type -> argon.peer.v1.GetHostResourcesResponse
-	24, // [24:39] is the sub-list for method output_type
-	9,  // [9:24] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	39, // 0: argon.peer.v1.PushSamplesRequest.series:type_name -> argon.peer.v1.Series
+	39, // 1: argon.peer.v1.FetchSamplesResponse.series:type_name -> argon.peer.v1.Series
+	42, // 2: argon.peer.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	42, // 3: argon.peer.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	42, // 4: argon.peer.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
+	41, // 5: argon.peer.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	43, // 6: argon.peer.v1.ListReplicasResponse.replicas:type_name -> argon.v1.FoundReplica
+	40, // 7: argon.peer.v1.GetHostResourcesResponse.resources:type_name -> argon.peer.v1.HostResource
+	44, // 8: argon.peer.v1.Series.samples:type_name -> argon.v1.Sample
+	0,  // 9: argon.peer.v1.HostResource.type:type_name -> argon.peer.v1.HostResourceType
+	1,  // 10: argon.peer.v1.PeerService.SignAppCertificate:input_type -> argon.peer.v1.SignAppCertificateRequest
+	3,  // 11: argon.peer.v1.PeerService.MapSnapshot:input_type -> argon.peer.v1.MapSnapshotRequest
+	5,  // 12: argon.peer.v1.PeerService.ReadSnapshot:input_type -> argon.peer.v1.ReadSnapshotRequest
+	7,  // 13: argon.peer.v1.PeerService.MapRestore:input_type -> argon.peer.v1.MapRestoreRequest
+	9,  // 14: argon.peer.v1.PeerService.ReadRestore:input_type -> argon.peer.v1.ReadRestoreRequest
+	11, // 15: argon.peer.v1.PeerService.FetchImage:input_type -> argon.peer.v1.FetchImageRequest
+	13, // 16: argon.peer.v1.PeerService.CheckImageAccess:input_type -> argon.peer.v1.CheckImageAccessRequest
+	15, // 17: argon.peer.v1.PeerService.CheckXenBoot:input_type -> argon.peer.v1.CheckXenBootRequest
+	17, // 18: argon.peer.v1.PeerService.PushSamples:input_type -> argon.peer.v1.PushSamplesRequest
+	19, // 19: argon.peer.v1.PeerService.FetchSamples:input_type -> argon.peer.v1.FetchSamplesRequest
+	21, // 20: argon.peer.v1.PeerService.FetchSecretKey:input_type -> argon.peer.v1.FetchSecretKeyRequest
+	23, // 21: argon.peer.v1.PeerService.FetchSecretValue:input_type -> argon.peer.v1.FetchSecretValueRequest
+	25, // 22: argon.peer.v1.PeerService.FetchDiskKey:input_type -> argon.peer.v1.FetchDiskKeyRequest
+	27, // 23: argon.peer.v1.PeerService.DestroyDiskKey:input_type -> argon.peer.v1.DestroyDiskKeyRequest
+	29, // 24: argon.peer.v1.PeerService.RekeyDisk:input_type -> argon.peer.v1.RekeyDiskRequest
+	31, // 25: argon.peer.v1.PeerService.Introduce:input_type -> argon.peer.v1.IntroduceRequest
+	33, // 26: argon.peer.v1.PeerService.GetNicCounters:input_type -> argon.peer.v1.GetNicCountersRequest
+	35, // 27: argon.peer.v1.PeerService.ListReplicas:input_type -> argon.peer.v1.ListReplicasRequest
+	37, // 28: argon.peer.v1.PeerService.GetHostResources:input_type -> argon.peer.v1.GetHostResourcesRequest
+	2,  // 29: argon.peer.v1.PeerService.SignAppCertificate:output_type -> argon.peer.v1.SignAppCertificateResponse
+	4,  // 30: argon.peer.v1.PeerService.MapSnapshot:output_type -> argon.peer.v1.MapSnapshotResponse
+	6,  // 31: argon.peer.v1.PeerService.ReadSnapshot:output_type -> argon.peer.v1.ReadSnapshotResponse
+	8,  // 32: argon.peer.v1.PeerService.MapRestore:output_type -> argon.peer.v1.MapRestoreResponse
+	10, // 33: argon.peer.v1.PeerService.ReadRestore:output_type -> argon.peer.v1.ReadRestoreResponse
+	12, // 34: argon.peer.v1.PeerService.FetchImage:output_type -> argon.peer.v1.FetchImageResponse
+	14, // 35: argon.peer.v1.PeerService.CheckImageAccess:output_type -> argon.peer.v1.CheckImageAccessResponse
+	16, // 36: argon.peer.v1.PeerService.CheckXenBoot:output_type -> argon.peer.v1.CheckXenBootResponse
+	18, // 37: argon.peer.v1.PeerService.PushSamples:output_type -> argon.peer.v1.PushSamplesResponse
+	20, // 38: argon.peer.v1.PeerService.FetchSamples:output_type -> argon.peer.v1.FetchSamplesResponse
+	22, // 39: argon.peer.v1.PeerService.FetchSecretKey:output_type -> argon.peer.v1.FetchSecretKeyResponse
+	24, // 40: argon.peer.v1.PeerService.FetchSecretValue:output_type -> argon.peer.v1.FetchSecretValueResponse
+	26, // 41: argon.peer.v1.PeerService.FetchDiskKey:output_type -> argon.peer.v1.FetchDiskKeyResponse
+	28, // 42: argon.peer.v1.PeerService.DestroyDiskKey:output_type -> argon.peer.v1.DestroyDiskKeyResponse
+	30, // 43: argon.peer.v1.PeerService.RekeyDisk:output_type -> argon.peer.v1.RekeyDiskResponse
+	32, // 44: argon.peer.v1.PeerService.Introduce:output_type -> argon.peer.v1.IntroduceResponse
+	34, // 45: argon.peer.v1.PeerService.GetNicCounters:output_type -> argon.peer.v1.GetNicCountersResponse
+	36, // 46: argon.peer.v1.PeerService.ListReplicas:output_type -> argon.peer.v1.ListReplicasResponse
+	38, // 47: argon.peer.v1.PeerService.GetHostResources:output_type -> argon.peer.v1.GetHostResourcesResponse
+	29, // [29:48] is the sub-list for method output_type
+	10, // [10:29] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_argon_peer_v1_peer_proto_init() }
@@ -1968,7 +2365,7 @@ func file_argon_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_peer_v1_peer_proto_rawDesc), len(file_argon_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -68,6 +68,12 @@ const (
 	ServerServiceFindRouteProcedure = "/argon.v1.ServerService/FindRoute"
 	// ServerServiceAddDiskProcedure is the fully-qualified name of the ServerService's AddDisk RPC.
 	ServerServiceAddDiskProcedure = "/argon.v1.ServerService/AddDisk"
+	// ServerServiceGetDiskRecoveryKeyProcedure is the fully-qualified name of the ServerService's
+	// GetDiskRecoveryKey RPC.
+	ServerServiceGetDiskRecoveryKeyProcedure = "/argon.v1.ServerService/GetDiskRecoveryKey"
+	// ServerServiceRotateDiskKeyProcedure is the fully-qualified name of the ServerService's
+	// RotateDiskKey RPC.
+	ServerServiceRotateDiskKeyProcedure = "/argon.v1.ServerService/RotateDiskKey"
 	// ServerServiceSetDiskProcedure is the fully-qualified name of the ServerService's SetDisk RPC.
 	ServerServiceSetDiskProcedure = "/argon.v1.ServerService/SetDisk"
 )
@@ -107,6 +113,10 @@ type ServerServiceClient interface {
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
 	AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error)
+	// Returns the passphrase that unlocks an encrypted disk without the cluster.
+	GetDiskRecoveryKey(context.Context, *v1.GetDiskRecoveryKeyRequest) (*v1.GetDiskRecoveryKeyResponse, error)
+	// Replaces the key of an encrypted disk, which stays in use. Repeating the call finishes an interrupted rotation.
+	RotateDiskKey(context.Context, *v1.RotateDiskKeyRequest) (*v1.RotateDiskKeyResponse, error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.
 	SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error)
@@ -201,6 +211,18 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(serverServiceMethods.ByName("AddDisk")),
 			connect.WithClientOptions(opts...),
 		),
+		getDiskRecoveryKey: connect.NewClient[v1.GetDiskRecoveryKeyRequest, v1.GetDiskRecoveryKeyResponse](
+			httpClient,
+			baseURL+ServerServiceGetDiskRecoveryKeyProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("GetDiskRecoveryKey")),
+			connect.WithClientOptions(opts...),
+		),
+		rotateDiskKey: connect.NewClient[v1.RotateDiskKeyRequest, v1.RotateDiskKeyResponse](
+			httpClient,
+			baseURL+ServerServiceRotateDiskKeyProcedure,
+			connect.WithSchema(serverServiceMethods.ByName("RotateDiskKey")),
+			connect.WithClientOptions(opts...),
+		),
 		setDisk: connect.NewClient[v1.SetDiskRequest, v1.SetDiskResponse](
 			httpClient,
 			baseURL+ServerServiceSetDiskProcedure,
@@ -212,20 +234,22 @@ func NewServerServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // serverServiceClient implements ServerServiceClient.
 type serverServiceClient struct {
-	listServers      *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
-	getServer        *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
-	removeServer     *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
-	confirmServerOff *connect.Client[v1.ConfirmServerOffRequest, v1.ConfirmServerOffResponse]
-	drainServer      *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
-	activateServer   *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
-	setServer        *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
-	setServerRoles   *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
-	discoverServers  *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
-	readLog          *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
-	diagnose         *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
-	findRoute        *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
-	addDisk          *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
-	setDisk          *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
+	listServers        *connect.Client[v1.ListServersRequest, v1.ListServersResponse]
+	getServer          *connect.Client[v1.GetServerRequest, v1.GetServerResponse]
+	removeServer       *connect.Client[v1.RemoveServerRequest, v1.RemoveServerResponse]
+	confirmServerOff   *connect.Client[v1.ConfirmServerOffRequest, v1.ConfirmServerOffResponse]
+	drainServer        *connect.Client[v1.DrainServerRequest, v1.DrainServerResponse]
+	activateServer     *connect.Client[v1.ActivateServerRequest, v1.ActivateServerResponse]
+	setServer          *connect.Client[v1.SetServerRequest, v1.SetServerResponse]
+	setServerRoles     *connect.Client[v1.SetServerRolesRequest, v1.SetServerRolesResponse]
+	discoverServers    *connect.Client[v1.DiscoverServersRequest, v1.DiscoverServersResponse]
+	readLog            *connect.Client[v1.ReadLogRequest, v1.ReadLogResponse]
+	diagnose           *connect.Client[v1.DiagnoseRequest, v1.DiagnoseResponse]
+	findRoute          *connect.Client[v1.FindRouteRequest, v1.FindRouteResponse]
+	addDisk            *connect.Client[v1.AddDiskRequest, v1.AddDiskResponse]
+	getDiskRecoveryKey *connect.Client[v1.GetDiskRecoveryKeyRequest, v1.GetDiskRecoveryKeyResponse]
+	rotateDiskKey      *connect.Client[v1.RotateDiskKeyRequest, v1.RotateDiskKeyResponse]
+	setDisk            *connect.Client[v1.SetDiskRequest, v1.SetDiskResponse]
 }
 
 // ListServers calls argon.v1.ServerService.ListServers.
@@ -337,6 +361,24 @@ func (c *serverServiceClient) AddDisk(ctx context.Context, req *v1.AddDiskReques
 	return nil, err
 }
 
+// GetDiskRecoveryKey calls argon.v1.ServerService.GetDiskRecoveryKey.
+func (c *serverServiceClient) GetDiskRecoveryKey(ctx context.Context, req *v1.GetDiskRecoveryKeyRequest) (*v1.GetDiskRecoveryKeyResponse, error) {
+	response, err := c.getDiskRecoveryKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// RotateDiskKey calls argon.v1.ServerService.RotateDiskKey.
+func (c *serverServiceClient) RotateDiskKey(ctx context.Context, req *v1.RotateDiskKeyRequest) (*v1.RotateDiskKeyResponse, error) {
+	response, err := c.rotateDiskKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // SetDisk calls argon.v1.ServerService.SetDisk.
 func (c *serverServiceClient) SetDisk(ctx context.Context, req *v1.SetDiskRequest) (*v1.SetDiskResponse, error) {
 	response, err := c.setDisk.CallUnary(ctx, connect.NewRequest(req))
@@ -381,6 +423,10 @@ type ServerServiceHandler interface {
 	// cluster has used before. An empty device is formatted, and the replicas on a previously used disk
 	// are adopted.
 	AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error)
+	// Returns the passphrase that unlocks an encrypted disk without the cluster.
+	GetDiskRecoveryKey(context.Context, *v1.GetDiskRecoveryKeyRequest) (*v1.GetDiskRecoveryKeyResponse, error)
+	// Replaces the key of an encrypted disk, which stays in use. Repeating the call finishes an interrupted rotation.
+	RotateDiskKey(context.Context, *v1.RotateDiskKeyRequest) (*v1.RotateDiskKeyResponse, error)
 	// Changes a disk's class or evacuates the disk. It fails if the disk's replicas cannot be placed
 	// elsewhere.
 	SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error)
@@ -471,6 +517,18 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(serverServiceMethods.ByName("AddDisk")),
 		connect.WithHandlerOptions(opts...),
 	)
+	serverServiceGetDiskRecoveryKeyHandler := connect.NewUnaryHandlerSimple(
+		ServerServiceGetDiskRecoveryKeyProcedure,
+		svc.GetDiskRecoveryKey,
+		connect.WithSchema(serverServiceMethods.ByName("GetDiskRecoveryKey")),
+		connect.WithHandlerOptions(opts...),
+	)
+	serverServiceRotateDiskKeyHandler := connect.NewUnaryHandlerSimple(
+		ServerServiceRotateDiskKeyProcedure,
+		svc.RotateDiskKey,
+		connect.WithSchema(serverServiceMethods.ByName("RotateDiskKey")),
+		connect.WithHandlerOptions(opts...),
+	)
 	serverServiceSetDiskHandler := connect.NewUnaryHandlerSimple(
 		ServerServiceSetDiskProcedure,
 		svc.SetDisk,
@@ -505,6 +563,10 @@ func NewServerServiceHandler(svc ServerServiceHandler, opts ...connect.HandlerOp
 			serverServiceFindRouteHandler.ServeHTTP(w, r)
 		case ServerServiceAddDiskProcedure:
 			serverServiceAddDiskHandler.ServeHTTP(w, r)
+		case ServerServiceGetDiskRecoveryKeyProcedure:
+			serverServiceGetDiskRecoveryKeyHandler.ServeHTTP(w, r)
+		case ServerServiceRotateDiskKeyProcedure:
+			serverServiceRotateDiskKeyHandler.ServeHTTP(w, r)
 		case ServerServiceSetDiskProcedure:
 			serverServiceSetDiskHandler.ServeHTTP(w, r)
 		default:
@@ -566,6 +628,14 @@ func (UnimplementedServerServiceHandler) FindRoute(context.Context, *v1.FindRout
 
 func (UnimplementedServerServiceHandler) AddDisk(context.Context, *v1.AddDiskRequest) (*v1.AddDiskResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.AddDisk is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) GetDiskRecoveryKey(context.Context, *v1.GetDiskRecoveryKeyRequest) (*v1.GetDiskRecoveryKeyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.GetDiskRecoveryKey is not implemented"))
+}
+
+func (UnimplementedServerServiceHandler) RotateDiskKey(context.Context, *v1.RotateDiskKeyRequest) (*v1.RotateDiskKeyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.ServerService.RotateDiskKey is not implemented"))
 }
 
 func (UnimplementedServerServiceHandler) SetDisk(context.Context, *v1.SetDiskRequest) (*v1.SetDiskResponse, error) {

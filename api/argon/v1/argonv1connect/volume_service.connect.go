@@ -44,6 +44,12 @@ const (
 	// VolumeServicePromoteReplicaProcedure is the fully-qualified name of the VolumeService's
 	// PromoteReplica RPC.
 	VolumeServicePromoteReplicaProcedure = "/argon.v1.VolumeService/PromoteReplica"
+	// VolumeServiceListOrphanedVolumesProcedure is the fully-qualified name of the VolumeService's
+	// ListOrphanedVolumes RPC.
+	VolumeServiceListOrphanedVolumesProcedure = "/argon.v1.VolumeService/ListOrphanedVolumes"
+	// VolumeServiceAdoptVolumeProcedure is the fully-qualified name of the VolumeService's AdoptVolume
+	// RPC.
+	VolumeServiceAdoptVolumeProcedure = "/argon.v1.VolumeService/AdoptVolume"
 	// VolumeServiceFlattenVolumeProcedure is the fully-qualified name of the VolumeService's
 	// FlattenVolume RPC.
 	VolumeServiceFlattenVolumeProcedure = "/argon.v1.VolumeService/FlattenVolume"
@@ -70,6 +76,11 @@ type VolumeServiceClient interface {
 	ConnectVolume(context.Context, *v1.ConnectVolumeRequest) (*connect.ServerStreamForClient[v1.ConnectVolumeResponse], error)
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
+	// Lists the volumes that servers store although the catalog has no record of them, as after a restore of the catalog.
+	ListOrphanedVolumes(context.Context, *v1.ListOrphanedVolumesRequest) (*v1.ListOrphanedVolumesResponse, error)
+	// Creates the record of an orphaned volume. The volume stays unavailable while a replica that may be newer is
+	// unreachable.
+	AdoptVolume(context.Context, *v1.AdoptVolumeRequest) (*v1.AdoptVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
 	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
@@ -113,6 +124,18 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("PromoteReplica")),
 			connect.WithClientOptions(opts...),
 		),
+		listOrphanedVolumes: connect.NewClient[v1.ListOrphanedVolumesRequest, v1.ListOrphanedVolumesResponse](
+			httpClient,
+			baseURL+VolumeServiceListOrphanedVolumesProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("ListOrphanedVolumes")),
+			connect.WithClientOptions(opts...),
+		),
+		adoptVolume: connect.NewClient[v1.AdoptVolumeRequest, v1.AdoptVolumeResponse](
+			httpClient,
+			baseURL+VolumeServiceAdoptVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("AdoptVolume")),
+			connect.WithClientOptions(opts...),
+		),
 		flattenVolume: connect.NewClient[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse](
 			httpClient,
 			baseURL+VolumeServiceFlattenVolumeProcedure,
@@ -148,14 +171,16 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // volumeServiceClient implements VolumeServiceClient.
 type volumeServiceClient struct {
-	cloneVolume    *connect.Client[v1.CloneVolumeRequest, v1.CloneVolumeResponse]
-	connectVolume  *connect.Client[v1.ConnectVolumeRequest, v1.ConnectVolumeResponse]
-	promoteReplica *connect.Client[v1.PromoteReplicaRequest, v1.PromoteReplicaResponse]
-	flattenVolume  *connect.Client[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse]
-	trustVolume    *connect.Client[v1.TrustVolumeRequest, v1.TrustVolumeResponse]
-	scrubVolume    *connect.Client[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse]
-	exportVolume   *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
-	importVolume   *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
+	cloneVolume         *connect.Client[v1.CloneVolumeRequest, v1.CloneVolumeResponse]
+	connectVolume       *connect.Client[v1.ConnectVolumeRequest, v1.ConnectVolumeResponse]
+	promoteReplica      *connect.Client[v1.PromoteReplicaRequest, v1.PromoteReplicaResponse]
+	listOrphanedVolumes *connect.Client[v1.ListOrphanedVolumesRequest, v1.ListOrphanedVolumesResponse]
+	adoptVolume         *connect.Client[v1.AdoptVolumeRequest, v1.AdoptVolumeResponse]
+	flattenVolume       *connect.Client[v1.FlattenVolumeRequest, v1.FlattenVolumeResponse]
+	trustVolume         *connect.Client[v1.TrustVolumeRequest, v1.TrustVolumeResponse]
+	scrubVolume         *connect.Client[v1.ScrubVolumeRequest, v1.ScrubVolumeResponse]
+	exportVolume        *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
+	importVolume        *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
 }
 
 // CloneVolume calls argon.v1.VolumeService.CloneVolume.
@@ -175,6 +200,24 @@ func (c *volumeServiceClient) ConnectVolume(ctx context.Context, req *v1.Connect
 // PromoteReplica calls argon.v1.VolumeService.PromoteReplica.
 func (c *volumeServiceClient) PromoteReplica(ctx context.Context, req *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
 	response, err := c.promoteReplica.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListOrphanedVolumes calls argon.v1.VolumeService.ListOrphanedVolumes.
+func (c *volumeServiceClient) ListOrphanedVolumes(ctx context.Context, req *v1.ListOrphanedVolumesRequest) (*v1.ListOrphanedVolumesResponse, error) {
+	response, err := c.listOrphanedVolumes.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// AdoptVolume calls argon.v1.VolumeService.AdoptVolume.
+func (c *volumeServiceClient) AdoptVolume(ctx context.Context, req *v1.AdoptVolumeRequest) (*v1.AdoptVolumeResponse, error) {
+	response, err := c.adoptVolume.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -227,6 +270,11 @@ type VolumeServiceHandler interface {
 	ConnectVolume(context.Context, *v1.ConnectVolumeRequest, *connect.ServerStream[v1.ConnectVolumeResponse]) error
 	// Makes an out-of-sync replica the only in-sync replica. This loses writes.
 	PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error)
+	// Lists the volumes that servers store although the catalog has no record of them, as after a restore of the catalog.
+	ListOrphanedVolumes(context.Context, *v1.ListOrphanedVolumesRequest) (*v1.ListOrphanedVolumesResponse, error)
+	// Creates the record of an orphaned volume. The volume stays unavailable while a replica that may be newer is
+	// unreachable.
+	AdoptVolume(context.Context, *v1.AdoptVolumeRequest) (*v1.AdoptVolumeResponse, error)
 	// Starts copying the data that the replicas need from the volume's base, in the background.
 	FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error)
 	// Allows servers to mount the volume's file system for containers. The consent lasts
@@ -264,6 +312,18 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		VolumeServicePromoteReplicaProcedure,
 		svc.PromoteReplica,
 		connect.WithSchema(volumeServiceMethods.ByName("PromoteReplica")),
+		connect.WithHandlerOptions(opts...),
+	)
+	volumeServiceListOrphanedVolumesHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceListOrphanedVolumesProcedure,
+		svc.ListOrphanedVolumes,
+		connect.WithSchema(volumeServiceMethods.ByName("ListOrphanedVolumes")),
+		connect.WithHandlerOptions(opts...),
+	)
+	volumeServiceAdoptVolumeHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceAdoptVolumeProcedure,
+		svc.AdoptVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("AdoptVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
 	volumeServiceFlattenVolumeHandler := connect.NewUnaryHandlerSimple(
@@ -304,6 +364,10 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServiceConnectVolumeHandler.ServeHTTP(w, r)
 		case VolumeServicePromoteReplicaProcedure:
 			volumeServicePromoteReplicaHandler.ServeHTTP(w, r)
+		case VolumeServiceListOrphanedVolumesProcedure:
+			volumeServiceListOrphanedVolumesHandler.ServeHTTP(w, r)
+		case VolumeServiceAdoptVolumeProcedure:
+			volumeServiceAdoptVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceFlattenVolumeProcedure:
 			volumeServiceFlattenVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceTrustVolumeProcedure:
@@ -333,6 +397,14 @@ func (UnimplementedVolumeServiceHandler) ConnectVolume(context.Context, *v1.Conn
 
 func (UnimplementedVolumeServiceHandler) PromoteReplica(context.Context, *v1.PromoteReplicaRequest) (*v1.PromoteReplicaResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.PromoteReplica is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) ListOrphanedVolumes(context.Context, *v1.ListOrphanedVolumesRequest) (*v1.ListOrphanedVolumesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.ListOrphanedVolumes is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) AdoptVolume(context.Context, *v1.AdoptVolumeRequest) (*v1.AdoptVolumeResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.VolumeService.AdoptVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) FlattenVolume(context.Context, *v1.FlattenVolumeRequest) (*v1.FlattenVolumeResponse, error) {

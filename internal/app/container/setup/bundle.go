@@ -57,7 +57,7 @@ func (k *creator) bundle(mounts *mounts, files []container.Mount, ns *os.File) (
 			return nil, err
 		}
 	}
-	return b, errors.Join(k.addDevices(b), k.addInit(b), k.addRlimits(b))
+	return b, errors.Join(k.addDevices(b), k.addInit(b), k.addFileTool(b), k.addRlimits(b))
 }
 
 func isUserNamespace(n specs.LinuxNamespace) bool { return n.Type == specs.UserNamespace }
@@ -66,7 +66,7 @@ func isUserNamespace(n specs.LinuxNamespace) bool { return n.Type == specs.UserN
 // The container's root file system must already be
 // mounted at the given root path, and the source of each mount must be mounted too.
 func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
-	all, err := resolveTargets(root, systemMounts(s.ShmBytes), append(tmpMounts(s), ownMounts(mounts)...))
+	all, err := resolveTargets(root, systemMounts(s.ShmBytes), append(tmpMounts(s), ownMounts(withoutNeedless(s, root, mounts))...))
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/filetool"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/runopts"
@@ -78,12 +79,28 @@ func (k *creator) addInit(b *specs.Spec) error {
 	if err != nil {
 		return errors.New("the init option needs catatonit, which was not found on the server: install it (Debian: catatonit)")
 	}
-	const staged, target = runc.Dir + "/init", "/dev/init"
+	const target = "/dev/init"
+	b.Process.Args = append([]string{target, "--"}, b.Process.Args...)
+	return addProgram(b, program, target)
+}
+
+// addFileTool gives the container this executable. A file server does not get it, because its capabilities would open
+// every file on the executable's file system.
+func (k *creator) addFileTool(b *specs.Spec) error {
+	self, err := os.Executable()
+	if err != nil || k.spec.FileServer {
+		return err
+	}
+	return addProgram(b, self, filetool.Path)
+}
+
+// addProgram mounts a static executable of the host read-only in the container.
+func addProgram(b *specs.Spec, program, target string) error {
+	staged := filepath.Join(runc.Dir, filepath.Base(target))
 	if err := os.WriteFile(staged, nil, 0o600); err != nil {
 		return err
 	}
 	b.Mounts = append(b.Mounts, mount(target, "bind", staged, "bind"))
-	b.Process.Args = append([]string{target, "--"}, b.Process.Args...)
 	return bind(program, staged, unix.MOUNT_ATTR_RDONLY, nil)
 }
 

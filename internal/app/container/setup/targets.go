@@ -157,3 +157,26 @@ func (t *mountTable) readlink(name string) (string, error) {
 	}
 	return link, err
 }
+
+// withoutNeedless omits the optional mounts that would fail, or would hide files of another mount. The API cannot tell,
+// because it does not know the image's symlinks.
+func withoutNeedless(s *container.Spec, root string, mounts []container.Mount) []container.Mount {
+	image := mountTable{root: root}
+	isOptional := func(m container.Mount) bool {
+		return slices.ContainsFunc(s.Mounts, func(o container.Mount) bool { return o.Optional && o.Target == m.Target })
+	}
+	return slices.DeleteFunc(slices.Clone(mounts), func(m container.Mount) bool {
+		if !isOptional(m) {
+			return false
+		}
+		target, err := image.resolve(m.Target)
+		if err != nil || reserved(target) {
+			return true
+		}
+		info, err := os.Lstat(path.Join(root, target))
+		return err == nil && !info.IsDir() || slices.ContainsFunc(mounts, func(other container.Mount) bool {
+			at, err := image.resolve(other.Target)
+			return err == nil && !isOptional(other) && filetree.Within(target, at)
+		})
+	})
+}

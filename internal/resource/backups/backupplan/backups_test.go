@@ -157,6 +157,8 @@ func TestExpired(t *testing.T) {
 	}
 	all[0].ClusterId, all[1].ClusterId, all[2].Policy, all[3].LockedUntil = "there", "there", "", timestamppb.New(at(3))
 	expect(t, Expired(st, st.BackupTargets.Get("t"), all, at(2)), strings.ToLower, "old")
+	st.Cluster.Recovered = timestamppb.New(at(1)) // The policy may be out of date.
+	expect(t, Expired(st, st.BackupTargets.Get("t"), all, at(2)), strings.ToLower, "")
 }
 
 func TestVolumesOfAbsentInstances(t *testing.T) {

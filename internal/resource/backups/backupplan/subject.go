@@ -263,6 +263,10 @@ func Expired(st *catalog.State, t *catalogv1.BackupTarget, all []*argonv1.Backup
 		own := slices.DeleteFunc(slices.Clone(all), func(b *argonv1.Backup) bool {
 			return b.GetClusterId() != st.Cluster.GetId() || !madeBy(b, p.GetMeta())
 		})
+		// A restored policy may keep less than the policy that made these backups, until an operator has changed it.
+		recovered := st.Cluster.GetRecovered().AsTime()
+		restored := p.GetMeta().GetLastChange().GetTime().AsTime().Before(recovered)
+		own = slices.DeleteFunc(own, func(b *argonv1.Backup) bool { return restored && b.GetTime().AsTime().Before(recovered) })
 		for _, b := range retention.Expired(own, spec.GetKeep(), zone, t.GetDamagedBackupIds()) {
 			if !b.GetLockedUntil().AsTime().After(now) && !InUse(st, b.GetId()) {
 				ids = append(ids, b.GetId())

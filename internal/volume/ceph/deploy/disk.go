@@ -18,6 +18,7 @@ import (
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 )
 
@@ -36,6 +37,9 @@ type Disk struct {
 	UUID   string
 	// Path is the device's path at the time when it was added.
 	Path string
+	// Volume, if set, is the LUKS volume between the OSD and the device, and Keys has its key.
+	Volume luks.Volume
+	Keys   luks.KeyStore
 }
 
 // Daemon returns the disk's OSD.
@@ -119,7 +123,10 @@ func (d Disk) find() (path string, found bool) {
 
 // Erase destroys the label of a stopped OSD, so that its device can be used again. It never writes to
 // a device that lacks the disk's label.
-func (d Disk) Erase() error {
+func (d Disk) Erase(ctx context.Context) error {
+	if d.Volume != "" {
+		return errors.Join(d.Volume.Erase(ctx), d.Keys.Destroy(ctx, d.Volume))
+	}
 	if path, found := d.find(); found {
 		return zeroHead(path)
 	}
@@ -146,23 +153,50 @@ func (n Node) PrepareOSD(ctx context.Context, c *cephcli.Client, disk Disk) erro
 		if err := n.createKey(ctx, c, d, Mon, "allow profile osd", Mgr, "allow profile osd", OSD, "allow *"); err != nil {
 			return err
 		}
-		if disk.isAt(disk.Path) {
-			if err := zeroHead(disk.Path); err != nil {
-				return err
-			}
-		}
-		if _, err := CheckDevice(ctx, disk.Path); err != nil {
-			return err
-		}
-		if err := os.Symlink(disk.Path, n.path(d, "block")); err != nil {
-			return err
-		}
-		return cephcli.Exec(ctx, n.command(d, "--mkfs", "--osd-uuid", disk.UUID, "--no-mon-config")...)
+		return n.format(ctx, disk)
 	})
 }
 
-// Locate points a prepared OSD at the device that currently has its label.
-func (n Node) Locate(disk Disk) error {
+// format creates BlueStore on a disk.
+func (n Node) format(ctx context.Context, disk Disk) error {
+	d := disk.Daemon()
+	path, err := disk.clear(ctx)
+	if err != nil {
+		return err
+	}
+	if err := os.Symlink(path, n.path(d, "block")); err != nil {
+		return err
+	}
+	return cephcli.Exec(ctx, n.command(d, "--mkfs", "--osd-uuid", disk.UUID, "--no-mon-config")...)
+}
+
+// clear returns the path of an empty device for the OSD. It encrypts the disk's device if that is requested.
+func (d Disk) clear(ctx context.Context) (path string, err error) {
+	if d.Volume != "" {
+		err = d.Volume.Erase(ctx)
+	} else if d.isAt(d.Path) {
+		err = zeroHead(d.Path)
+	}
+	if err != nil {
+		return "", err
+	}
+	if _, err := CheckDevice(ctx, d.Path); err != nil || d.Volume == "" {
+		return d.Path, err
+	}
+	key, err := d.Keys.Key(ctx, d.Volume)
+	if err != nil {
+		return "", err
+	}
+	return d.Volume.Path(), d.Volume.Create(ctx, d.Path, luks.DiskLabel, key)
+}
+
+// Locate points a prepared OSD at the device that currently has its label, after unlocking it.
+func (n Node) Locate(ctx context.Context, disk Disk) error {
+	if disk.Volume != "" {
+		if err := disk.Volume.Unlock(ctx, disk.Keys); err != nil {
+			return fmt.Errorf("unlock the device of %s: %w", disk.Daemon(), err)
+		}
+	}
 	link := n.path(disk.Daemon(), "block")
 	if disk.isAt(link) {
 		return nil

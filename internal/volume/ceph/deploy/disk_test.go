@@ -53,7 +53,7 @@ func TestEraseFollowsTheLabel(t *testing.T) {
 	labeled := func(id string) string { return deviceWith(t, 0, "bluestore block device\n"+id+"\n") }
 	disk := deploy.Disk{UUID: uuid.NewString(), Path: labeled(uuid.NewString())}
 	renamed := labeled(disk.UUID)
-	if err := disk.Erase(); err != nil {
+	if err := disk.Erase(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := deploy.CheckDevice(t.Context(), renamed); err != nil {

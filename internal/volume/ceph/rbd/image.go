@@ -13,6 +13,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file wraps the commands of the rbd program. Every command can be repeated.
@@ -151,10 +152,6 @@ func (i image) watchers(ctx context.Context) (addresses []string, err error) {
 	return addresses, err
 }
 
-// UnknownClient replaces the recorded address of an image's client when the record may be outdated.
-// Every client that has the image open or locked is then fenced.
-const UnknownClient = "unknown"
-
 type lock struct{ ID, Locker, Address string }
 
 func (i image) locks(ctx context.Context) (locks []lock, err error) {
@@ -184,7 +181,7 @@ func (i image) fence(ctx context.Context, address string) error {
 	switch address {
 	case "":
 		return nil
-	case UnknownClient:
+	case driver.UnknownClient:
 		return i.fenceAll(ctx)
 	}
 	var locks []lock

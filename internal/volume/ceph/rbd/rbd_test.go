@@ -140,7 +140,7 @@ func (f *fixture) fencing(t *testing.T, restored bool) {
 	old := attach(t, isolated, "v")
 	stale := old.session
 	if restored {
-		records.Change("v", func(v *catalogv1.Volume) { record.RBDImage(v).Client = UnknownClient })
+		records.Change("v", func(v *catalogv1.Volume) { record.RBDImage(v).Client = driver.UnknownClient })
 	}
 
 	successor := attach(t, f.open(t, records), "v")

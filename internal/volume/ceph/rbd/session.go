@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // retryPauses is the backoff for operations that wait for Ceph or for the catalog.
@@ -133,7 +134,7 @@ func (a *attachment) open() (*session, error) {
 		if err := i.fence(a.ctx, previous); err != nil { // R2
 			return nil, fmt.Errorf("fence the previous primary: %w", err)
 		}
-		if previous != a.fenced && previous != UnknownClient {
+		if previous != a.fenced && previous != driver.UnknownClient {
 			a.fenced = previous
 			a.background.Go(func() { a.renewFence(i, previous) })
 		}

@@ -43,7 +43,7 @@ func (s *server) corrupt() {
 	kind := cmp.Or(s.corrupted, kinds[w.rng.IntN(len(kinds))])
 	dir := fmt.Sprintf("/volumes/%s/%d/", volumeID, s.number)
 	names, _ := s.fs.ReadDir(dir)
-	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, kind) })
+	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, kind) || name == "sentinel.sums" })
 	name, how := dir+names[w.rng.IntN(len(names))], simfs.Corruption(w.rng.IntN(int(simfs.Corruptions)))
 	if kind == ".data" && w.based && w.chance(0.2) {
 		name = imageFile

@@ -36,6 +36,9 @@ func Run(o Options) Result {
 	if o.Corruption {
 		w.after(w.between(0, o.Length/2), w.corrupt)
 	}
+	if o.Restores {
+		w.after(w.between(0, 4*time.Second), w.backUpCatalog)
+	}
 	if w.retireReplicas {
 		w.after(w.between(time.Millisecond, 4*time.Second), w.requestRetirement)
 	}
@@ -147,6 +150,9 @@ func (w *world) heal() {
 		w.run(w.now+10*time.Second, released)
 	}
 	if w.violation == nil && !released() {
+		if w.lost() { // A delayed proposal may have shrunk the set to a replica whose failure was still undetected.
+			return
+		}
 		w.fail("volume could not be detached")
 	}
 	if w.opts.Promises {

@@ -210,6 +210,9 @@ func (w *world) hasOtherIntactReplica(s *server) bool {
 
 // lost reports whether no in-sync replica can be trusted, which requires operator intervention.
 func (w *world) lost() bool {
+	if w.needsPromotion {
+		return true
+	}
 	broken := false
 	for _, r := range w.catalog.volume.GetReplicas() {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC {

@@ -15,6 +15,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 )
@@ -85,6 +86,25 @@ func TestCorruptionSeeds(t *testing.T) {
 	}
 }
 
+// TestRestoreSeeds is like TestSeeds, with a catalog that is restored from earlier states (D3).
+func TestRestoreSeeds(t *testing.T) {
+	var restores, whole, partial atomic.Int64
+	forSeeds(*first, *seeds, func(seed uint64) bool {
+		r := Run(Options{Seed: seed, Restores: true, Length: 30 * time.Second, Trace: *seeds == 1})
+		restores.Add(int64(r.Restores))
+		whole.Add(int64(r.Whole))
+		partial.Add(int64(r.Partial))
+		if r.Violation != nil {
+			t.Errorf("%v\n%s", r.Violation, strings.Join(r.Trace, "\n"))
+		}
+		return !t.Failed()
+	})
+	t.Logf("%d seeds: %d restores, %d full and %d incremental resyncs", *seeds, restores.Load(), whole.Load(), partial.Load())
+	if restores.Load() < int64(*seeds) {
+		t.Error("too few restores")
+	}
+}
+
 // forSeeds calls f for each seed, in parallel on all CPUs, until f returns false.
 func forSeeds(first uint64, n int, f func(seed uint64) bool) {
 	var next atomic.Uint64
@@ -123,6 +143,7 @@ func TestBrokenRules(t *testing.T) {
 		// promises makes the primaries request promises.
 		promises   bool
 		corruption bool
+		restores   bool
 	}{
 		{rule: "I1: write acknowledged after one replica", brk: mirror.BreakAckBeforeAll},
 		{rule: "I1: flush acknowledged after one replica", brk: mirror.BreakFlushBeforeAll},
@@ -142,6 +163,7 @@ func TestBrokenRules(t *testing.T) {
 		{rule: "I10: a seal is accepted during a promise", hooks: replica.Hooks{IgnorePromise: true}, promises: true},
 		{rule: "I10: a restart forgets a promise", hooks: replica.Hooks{ForgetPromise: true}, promises: true},
 		{rule: "I10: a replica joins without a promise", brk: mirror.BreakJoinUnpromised, promises: true},
+		{rule: "I11: replicas store no roster", brk: mirror.BreakNoRoster, restores: true},
 		{rule: "stamps: none", hooks: replica.Hooks{ForgetStamp: true}},
 		{rule: "stamps: not durable before the data", hooks: replica.Hooks{LazyStamp: true}},
 		{rule: "rolls: while older writes are in flight", brk: mirror.BreakRollUnfinished},
@@ -170,7 +192,7 @@ func TestBrokenRules(t *testing.T) {
 					return false
 				}
 				ran.Add(1)
-				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late, Promises: tt.promises, Corruption: tt.corruption}); r.Violation != nil {
+				if r := Run(Options{Seed: seed, Break: tt.brk, Hooks: tt.hooks, BreakLate: tt.late, Promises: tt.promises, Corruption: tt.corruption, Restores: tt.restores}); r.Violation != nil {
 					found.Add(1)
 					how.Do(func() { t.Logf("detected after %d runs: %v", ran.Load(), r.Violation) })
 					return false
@@ -204,6 +226,7 @@ func TestRestoredCatalog(t *testing.T) {
 				}
 				w.move(w.servers[3])
 				w.run(2*time.Second, never)
+				w.run(time.Minute, func() bool { return len(record.InSyncSet(w.catalog.volume)) == 3 })
 				old := proto.CloneOf(w.catalog.volume)
 				for _, n := range []int{1, 2, 4} {
 					w.cut[[2]int{3, n}], w.cut[[2]int{n, 3}] = true, true
@@ -346,3 +369,16 @@ func TestScrubRepairs(t *testing.T) {
 }
 
 func never() bool { return false }
+
+// TestEarlierFailures repeats the runs that have found rare faults.
+func TestEarlierFailures(t *testing.T) {
+	for name, o := range map[string]Options{
+		"a replica retakes a snapshot from before a resize": {Seed: 1897, Restores: true, Length: 30 * time.Second},
+		"a snapshot is deleted while a full resync starts":  {Seed: 2699, Corruption: true},
+		"a write waits for a removal that is canceled":      {Seed: 10196, Corruption: true},
+	} {
+		if r := Run(o); r.Violation != nil {
+			t.Errorf("%s: %v", name, r.Violation)
+		}
+	}
+}

@@ -29,6 +29,8 @@ type Options struct {
 	Promises bool
 	// Corruption makes disks return wrong data. Reads may then fail, but must not return that data.
 	Corruption bool
+	// Restores makes the catalog return to earlier states.
+	Restores bool
 	// Trace enables a human-readable event trace.
 	Trace bool
 }
@@ -44,7 +46,7 @@ type Result struct {
 	Whole, Partial int
 	// These fields count completed operations of each kind. Late counts the replicas that were
 	// created from the base image while the volume was in use.
-	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late int
+	Snapshots, Rollbacks, Grown, Scrubs, Retired, Flattened, Late, Restores int
 	// Promises counts the requests for promises that every replica granted.
 	Promises int
 	// Corruptions counts the damaged pages, and Unreadable the reads that failed because of them.
@@ -75,6 +77,9 @@ type world struct {
 	// rollback field holds the IDs of those writes.
 	kept     map[uint32]*savedSnapshot
 	rollback []opID
+	// backups holds earlier records. needsPromotion is set if only an operator can end the volume's recovery.
+	backups        []*catalogv1.Volume
+	needsPromotion bool
 	// retireReplicas enables occasional replica retirement.
 	retireReplicas bool
 	// twoDisks puts the first two replicas on two disks of one server.

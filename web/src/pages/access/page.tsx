@@ -27,6 +27,12 @@ function projectFields(spec?: ProjectSpec): Record<string, Field> {
   });
   return {
     description: { label: "Description", flag: "description", value: spec?.description },
+    require_encryption: {
+      label: "Require encrypted disks",
+      type: "checkbox",
+      flag: "encrypt",
+      value: spec?.requireEncryption,
+    },
     "quota.cpus": { ...quota("vCPUs", "cpus", spec?.quota?.cpus?.toString()), section: "Quotas" },
     "quota.memory_bytes": quota("Memory", "memory", exactSize(spec?.quota?.memoryBytes)),
     "quota.storage_bytes": quota("Storage", "storage", exactSize(spec?.quota?.storageBytes)),
@@ -56,6 +62,7 @@ function projectSpec(v: Values) {
     text === "unlimited" ? undefined : BigInt(match(text, /^(\d+)$/, "quota", 'a number or "unlimited"')[0]);
   return {
     description: v.description,
+    requireEncryption: !!v.require_encryption,
     quota: {
       cpus: number(v["quota.cpus"]),
       memoryBytes: size(v["quota.memory_bytes"]),

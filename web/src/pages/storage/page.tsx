@@ -1,5 +1,5 @@
 import { rpc } from "@/api/rpc";
-import { seesCluster } from "@/api/session";
+import { isClusterAdmin, seesCluster } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
 import { type DiskView } from "@/gen/argon/v1/server_service_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
@@ -7,6 +7,7 @@ import {
   action,
   type Actions,
   creation,
+  encryptField,
   nameField,
   networkField,
   on,
@@ -21,10 +22,11 @@ import { createAction, deleteAction, updateAction } from "@/lib/resource";
 import { backUp } from "@/pages/backups/actions";
 import { machineState } from "@/pages/machines/actions";
 import { Images } from "@/pages/storage/images";
+import { Orphans } from "@/pages/storage/orphans";
 import { Registries } from "@/pages/storage/registries";
 import { Snapshots, Volumes } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
-import { Bullets } from "@/ui/display";
+import { Bullets, Copyable } from "@/ui/display";
 import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
 
@@ -83,6 +85,29 @@ function Shares() {
 
 const diskName = (d: DiskView) => d.disk?.name || "main";
 
+const showKey = (r: { recoveryKey: string }) => (
+  <>
+    <p>Save this recovery key outside the cluster.</p>
+    <Copyable text={r.recoveryKey} />
+  </>
+);
+
+function keyActions(d: DiskView): Actions {
+  if (!d.disk?.keyId) return [];
+  const common = { request: () => ({ name: d.server, disk: diskName(d) }), done: showKey };
+  return [
+    action(rpc.server.getDiskRecoveryKey, {
+      ...on({ name: diskName(d) }, "Show recovery key", `disk recovery-key ${d.server}`),
+      ...common,
+    }),
+    action(rpc.server.rotateDiskKey, {
+      ...on({ name: diskName(d) }, "Rotate key", `disk rotate-key ${d.server}`),
+      ...common,
+      danger: "The old recovery key and older catalog backups no longer unlock the disk.",
+    }),
+  ];
+}
+
 export function Disks({ servers }: { servers: Live<"server">[] }) {
   const add = action(rpc.server.addDisk, {
     label: "Add disk",
@@ -92,10 +117,16 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
       path: { label: "Device or directory", required: true },
       class: { label: "Class", flag: "class" },
       store: { label: "Ceph store", flag: "store", options: names(live.store.all) },
+      encrypt: encryptField,
     },
     command: (v) => ["disk", "add", v.server, v.path || "PATH"],
-    request: (v) => ({ server: v.server, path: v.path, class: v.class, store: v.store }),
-    done: (r) => <Bullets items={[r.found, ...r.adoptions]} />,
+    request: (v) => ({ server: v.server, path: v.path, class: v.class, store: v.store, encrypt: !!v.encrypt }),
+    done: (r) => (
+      <>
+        <Bullets items={[r.found, ...r.adoptions]} />
+        {r.recoveryKey && showKey(r)}
+      </>
+    ),
   });
   const remove = (d: DiskView) =>
     action(rpc.server.setDisk, {
@@ -109,7 +140,7 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
       rows={servers.flatMap((s) => s.view.disks)}
       rowKey={(d) => `${d.server}/${diskName(d)}`}
       actions={[add]}
-      menu={(d) => [remove(d)]}
+      menu={(d) => [...keyActions(d), remove(d)]}
       columns={[
         col.text("Disk", diskName, 100),
         col.server((d) => d.server),
@@ -123,6 +154,7 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
                 : "healthy",
         ),
         col.meter("Used", ({ usage }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
+        col.text("Encrypted", ({ disk }) => (disk?.keyId ? "yes" : disk?.encrypted ? "by host" : "no"), 100),
         col.text("Replicas", (d) => d.replicas, 85),
         col.text("Checksum errors", (d) => Number(d.disk?.checksumErrors ?? 0), 135),
         col.text("Path", (d) => d.disk?.path),
@@ -141,8 +173,12 @@ function Stores() {
       name: nameField,
       replicas: replicasField,
       disks: { label: "Devices", type: "list", flag: "disk", required: true, hint: "One SERVER:PATH on each line." },
+      encrypt: encryptField,
     },
-    request: (v) => ({ name: v.name, spec: { disks: lines(v.disks), replicas: Number(v.replicas) } }),
+    request: (v) => ({
+      name: v.name,
+      spec: { disks: lines(v.disks), replicas: Number(v.replicas), encrypted: !!v.encrypt },
+    }),
   });
   return (
     <List<Live<"store">>
@@ -187,6 +223,7 @@ export function StoragePage() {
           Registries: <Registries />,
           Disks: seesCluster() && <Disks servers={live.server.all} />,
           Stores: <Stores />,
+          Orphans: isClusterAdmin() && <Orphans />,
         }}
       />
     </Page>

@@ -15,6 +15,7 @@ import {
   action,
   type Actions,
   creation,
+  encryptField,
   nameField,
   on,
   protectionField,
@@ -149,10 +150,16 @@ export function Volumes() {
       image: { label: "Image", flag: "image", options: diskImages },
       replicas: replicasField,
       store: storeField,
+      encrypt: encryptField,
     },
     request: (v) => ({
       name: v.name,
-      spec: { sizeBytes: parseSize(v.size), image: v.image, replicas: Number(v.replicas), storage: { store: v.store } },
+      spec: {
+        sizeBytes: parseSize(v.size),
+        image: v.image,
+        replicas: Number(v.replicas),
+        storage: { store: v.store, encrypted: !!v.encrypt },
+      },
     }),
   });
   return (
@@ -269,6 +276,7 @@ export function VolumePage({ project, name }: { project: string; name: string })
             Size: bytes(status.sizeBytes),
             Project: project,
             Store: status.store,
+            Encryption: volume.record.spec?.storage?.encrypted ? "Required" : "Optional",
             Primary: serverLink(serverName(status.attachment?.serverId)),
             Base: status.base,
             "Last scrub": <Time at={status.scrub?.finishedAt} />,

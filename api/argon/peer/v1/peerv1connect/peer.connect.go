@@ -66,11 +66,22 @@ const (
 	// PeerServiceFetchSecretValueProcedure is the fully-qualified name of the PeerService's
 	// FetchSecretValue RPC.
 	PeerServiceFetchSecretValueProcedure = "/argon.peer.v1.PeerService/FetchSecretValue"
+	// PeerServiceFetchDiskKeyProcedure is the fully-qualified name of the PeerService's FetchDiskKey
+	// RPC.
+	PeerServiceFetchDiskKeyProcedure = "/argon.peer.v1.PeerService/FetchDiskKey"
+	// PeerServiceDestroyDiskKeyProcedure is the fully-qualified name of the PeerService's
+	// DestroyDiskKey RPC.
+	PeerServiceDestroyDiskKeyProcedure = "/argon.peer.v1.PeerService/DestroyDiskKey"
+	// PeerServiceRekeyDiskProcedure is the fully-qualified name of the PeerService's RekeyDisk RPC.
+	PeerServiceRekeyDiskProcedure = "/argon.peer.v1.PeerService/RekeyDisk"
 	// PeerServiceIntroduceProcedure is the fully-qualified name of the PeerService's Introduce RPC.
 	PeerServiceIntroduceProcedure = "/argon.peer.v1.PeerService/Introduce"
 	// PeerServiceGetNicCountersProcedure is the fully-qualified name of the PeerService's
 	// GetNicCounters RPC.
 	PeerServiceGetNicCountersProcedure = "/argon.peer.v1.PeerService/GetNicCounters"
+	// PeerServiceListReplicasProcedure is the fully-qualified name of the PeerService's ListReplicas
+	// RPC.
+	PeerServiceListReplicasProcedure = "/argon.peer.v1.PeerService/ListReplicas"
 	// PeerServiceGetHostResourcesProcedure is the fully-qualified name of the PeerService's
 	// GetHostResources RPC.
 	PeerServiceGetHostResourcesProcedure = "/argon.peer.v1.PeerService/GetHostResources"
@@ -110,11 +121,19 @@ type PeerServiceClient interface {
 	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
 	// have no encryption key, call it on a voter for the workloads assigned to them.
 	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
+	// Returns the key of one of the calling server's disks.
+	FetchDiskKey(context.Context, *v1.FetchDiskKeyRequest) (*v1.FetchDiskKeyResponse, error)
+	// Deletes the key of a disk, if it belongs to the calling server.
+	DestroyDiskKey(context.Context, *v1.DestroyDiskKeyRequest) (*v1.DestroyDiskKeyResponse, error)
+	// Changes the passphrase of a LUKS volume on the receiving server.
+	RekeyDisk(context.Context, *v1.RekeyDiskRequest) (*v1.RekeyDiskResponse, error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.
 	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
 	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
+	// Describes all replicas on the receiving server, whether or not the catalog knows them.
+	ListReplicas(context.Context, *v1.ListReplicasRequest) (*v1.ListReplicasResponse, error)
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
 	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
@@ -203,6 +222,24 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("FetchSecretValue")),
 			connect.WithClientOptions(opts...),
 		),
+		fetchDiskKey: connect.NewClient[v1.FetchDiskKeyRequest, v1.FetchDiskKeyResponse](
+			httpClient,
+			baseURL+PeerServiceFetchDiskKeyProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("FetchDiskKey")),
+			connect.WithClientOptions(opts...),
+		),
+		destroyDiskKey: connect.NewClient[v1.DestroyDiskKeyRequest, v1.DestroyDiskKeyResponse](
+			httpClient,
+			baseURL+PeerServiceDestroyDiskKeyProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("DestroyDiskKey")),
+			connect.WithClientOptions(opts...),
+		),
+		rekeyDisk: connect.NewClient[v1.RekeyDiskRequest, v1.RekeyDiskResponse](
+			httpClient,
+			baseURL+PeerServiceRekeyDiskProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("RekeyDisk")),
+			connect.WithClientOptions(opts...),
+		),
 		introduce: connect.NewClient[v1.IntroduceRequest, v1.IntroduceResponse](
 			httpClient,
 			baseURL+PeerServiceIntroduceProcedure,
@@ -213,6 +250,12 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+PeerServiceGetNicCountersProcedure,
 			connect.WithSchema(peerServiceMethods.ByName("GetNicCounters")),
+			connect.WithClientOptions(opts...),
+		),
+		listReplicas: connect.NewClient[v1.ListReplicasRequest, v1.ListReplicasResponse](
+			httpClient,
+			baseURL+PeerServiceListReplicasProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("ListReplicas")),
 			connect.WithClientOptions(opts...),
 		),
 		getHostResources: connect.NewClient[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse](
@@ -238,8 +281,12 @@ type peerServiceClient struct {
 	fetchSamples       *connect.Client[v1.FetchSamplesRequest, v1.FetchSamplesResponse]
 	fetchSecretKey     *connect.Client[v1.FetchSecretKeyRequest, v1.FetchSecretKeyResponse]
 	fetchSecretValue   *connect.Client[v1.FetchSecretValueRequest, v1.FetchSecretValueResponse]
+	fetchDiskKey       *connect.Client[v1.FetchDiskKeyRequest, v1.FetchDiskKeyResponse]
+	destroyDiskKey     *connect.Client[v1.DestroyDiskKeyRequest, v1.DestroyDiskKeyResponse]
+	rekeyDisk          *connect.Client[v1.RekeyDiskRequest, v1.RekeyDiskResponse]
 	introduce          *connect.Client[v1.IntroduceRequest, v1.IntroduceResponse]
 	getNicCounters     *connect.Client[v1.GetNicCountersRequest, v1.GetNicCountersResponse]
+	listReplicas       *connect.Client[v1.ListReplicasRequest, v1.ListReplicasResponse]
 	getHostResources   *connect.Client[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse]
 }
 
@@ -347,6 +394,33 @@ func (c *peerServiceClient) FetchSecretValue(ctx context.Context, req *v1.FetchS
 	return nil, err
 }
 
+// FetchDiskKey calls argon.peer.v1.PeerService.FetchDiskKey.
+func (c *peerServiceClient) FetchDiskKey(ctx context.Context, req *v1.FetchDiskKeyRequest) (*v1.FetchDiskKeyResponse, error) {
+	response, err := c.fetchDiskKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// DestroyDiskKey calls argon.peer.v1.PeerService.DestroyDiskKey.
+func (c *peerServiceClient) DestroyDiskKey(ctx context.Context, req *v1.DestroyDiskKeyRequest) (*v1.DestroyDiskKeyResponse, error) {
+	response, err := c.destroyDiskKey.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// RekeyDisk calls argon.peer.v1.PeerService.RekeyDisk.
+func (c *peerServiceClient) RekeyDisk(ctx context.Context, req *v1.RekeyDiskRequest) (*v1.RekeyDiskResponse, error) {
+	response, err := c.rekeyDisk.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // Introduce calls argon.peer.v1.PeerService.Introduce.
 func (c *peerServiceClient) Introduce(ctx context.Context, req *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
 	response, err := c.introduce.CallUnary(ctx, connect.NewRequest(req))
@@ -359,6 +433,15 @@ func (c *peerServiceClient) Introduce(ctx context.Context, req *v1.IntroduceRequ
 // GetNicCounters calls argon.peer.v1.PeerService.GetNicCounters.
 func (c *peerServiceClient) GetNicCounters(ctx context.Context, req *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
 	response, err := c.getNicCounters.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListReplicas calls argon.peer.v1.PeerService.ListReplicas.
+func (c *peerServiceClient) ListReplicas(ctx context.Context, req *v1.ListReplicasRequest) (*v1.ListReplicasResponse, error) {
+	response, err := c.listReplicas.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -408,11 +491,19 @@ type PeerServiceHandler interface {
 	// Returns the value of a secret that a machine or an app instance uses. Confined servers, which
 	// have no encryption key, call it on a voter for the workloads assigned to them.
 	FetchSecretValue(context.Context, *v1.FetchSecretValueRequest) (*v1.FetchSecretValueResponse, error)
+	// Returns the key of one of the calling server's disks.
+	FetchDiskKey(context.Context, *v1.FetchDiskKeyRequest) (*v1.FetchDiskKeyResponse, error)
+	// Deletes the key of a disk, if it belongs to the calling server.
+	DestroyDiskKey(context.Context, *v1.DestroyDiskKeyRequest) (*v1.DestroyDiskKeyResponse, error)
+	// Changes the passphrase of a LUKS volume on the receiving server.
+	RekeyDisk(context.Context, *v1.RekeyDiskRequest) (*v1.RekeyDiskResponse, error)
 	// Announces the calling server's endpoint, authenticated by its certificate, and returns the known
 	// endpoints of other servers. It is for servers only and works without a quorum.
 	Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error)
 	// Returns the anti-spoofing counters of the NICs on the server that receives the request.
 	GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error)
+	// Describes all replicas on the receiving server, whether or not the catalog knows them.
+	ListReplicas(context.Context, *v1.ListReplicasRequest) (*v1.ListReplicasResponse, error)
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
 	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
@@ -497,6 +588,24 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("FetchSecretValue")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceFetchDiskKeyHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceFetchDiskKeyProcedure,
+		svc.FetchDiskKey,
+		connect.WithSchema(peerServiceMethods.ByName("FetchDiskKey")),
+		connect.WithHandlerOptions(opts...),
+	)
+	peerServiceDestroyDiskKeyHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceDestroyDiskKeyProcedure,
+		svc.DestroyDiskKey,
+		connect.WithSchema(peerServiceMethods.ByName("DestroyDiskKey")),
+		connect.WithHandlerOptions(opts...),
+	)
+	peerServiceRekeyDiskHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceRekeyDiskProcedure,
+		svc.RekeyDisk,
+		connect.WithSchema(peerServiceMethods.ByName("RekeyDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
 	peerServiceIntroduceHandler := connect.NewUnaryHandlerSimple(
 		PeerServiceIntroduceProcedure,
 		svc.Introduce,
@@ -507,6 +616,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		PeerServiceGetNicCountersProcedure,
 		svc.GetNicCounters,
 		connect.WithSchema(peerServiceMethods.ByName("GetNicCounters")),
+		connect.WithHandlerOptions(opts...),
+	)
+	peerServiceListReplicasHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceListReplicasProcedure,
+		svc.ListReplicas,
+		connect.WithSchema(peerServiceMethods.ByName("ListReplicas")),
 		connect.WithHandlerOptions(opts...),
 	)
 	peerServiceGetHostResourcesHandler := connect.NewUnaryHandlerSimple(
@@ -541,10 +656,18 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServiceFetchSecretKeyHandler.ServeHTTP(w, r)
 		case PeerServiceFetchSecretValueProcedure:
 			peerServiceFetchSecretValueHandler.ServeHTTP(w, r)
+		case PeerServiceFetchDiskKeyProcedure:
+			peerServiceFetchDiskKeyHandler.ServeHTTP(w, r)
+		case PeerServiceDestroyDiskKeyProcedure:
+			peerServiceDestroyDiskKeyHandler.ServeHTTP(w, r)
+		case PeerServiceRekeyDiskProcedure:
+			peerServiceRekeyDiskHandler.ServeHTTP(w, r)
 		case PeerServiceIntroduceProcedure:
 			peerServiceIntroduceHandler.ServeHTTP(w, r)
 		case PeerServiceGetNicCountersProcedure:
 			peerServiceGetNicCountersHandler.ServeHTTP(w, r)
+		case PeerServiceListReplicasProcedure:
+			peerServiceListReplicasHandler.ServeHTTP(w, r)
 		case PeerServiceGetHostResourcesProcedure:
 			peerServiceGetHostResourcesHandler.ServeHTTP(w, r)
 		default:
@@ -604,12 +727,28 @@ func (UnimplementedPeerServiceHandler) FetchSecretValue(context.Context, *v1.Fet
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.FetchSecretValue is not implemented"))
 }
 
+func (UnimplementedPeerServiceHandler) FetchDiskKey(context.Context, *v1.FetchDiskKeyRequest) (*v1.FetchDiskKeyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.FetchDiskKey is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) DestroyDiskKey(context.Context, *v1.DestroyDiskKeyRequest) (*v1.DestroyDiskKeyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.DestroyDiskKey is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) RekeyDisk(context.Context, *v1.RekeyDiskRequest) (*v1.RekeyDiskResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.RekeyDisk is not implemented"))
+}
+
 func (UnimplementedPeerServiceHandler) Introduce(context.Context, *v1.IntroduceRequest) (*v1.IntroduceResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.Introduce is not implemented"))
 }
 
 func (UnimplementedPeerServiceHandler) GetNicCounters(context.Context, *v1.GetNicCountersRequest) (*v1.GetNicCountersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.GetNicCounters is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) ListReplicas(context.Context, *v1.ListReplicasRequest) (*v1.ListReplicasResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.ListReplicas is not implemented"))
 }
 
 func (UnimplementedPeerServiceHandler) GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {

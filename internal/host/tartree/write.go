@@ -1,11 +1,12 @@
-// Package archive converts the files of a share in CephFS to and from a POSIX tar archive. It keeps
-// owners, modes, modification times, links and extended attributes, and omits sockets. It never follows
-// a symbolic link. A helper process mounts the share, so that a hung mount cannot block the daemon.
-package archive
+// Package tartree converts a file or a directory tree to and from a POSIX tar archive, whose first entry is "." and
+// stands for the top of the tree. It keeps owners, modes, modification times, links and extended attributes, and omits
+// sockets. It never follows a symbolic link. Archives from other programs, such as image layers, do not belong here.
+package tartree
 
 import (
 	"archive/tar"
 	"cmp"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -43,6 +44,14 @@ func pathIn(dir *os.File, name string) string {
 	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)
 }
 
+// withoutPath removes the result of pathIn, which means nothing to a user, from an error.
+func withoutPath(err error) error {
+	if e, ok := errors.AsType[*fs.PathError](err); ok {
+		return os.NewSyscallError(e.Op, e.Err)
+	}
+	return err
+}
+
 // counter counts the bytes that are written to it.
 type counter int64
 
@@ -54,15 +63,24 @@ func (c *counter) Write(p []byte) (int, error) {
 type writer struct {
 	tar    *tar.Writer
 	offset counter
-	links  map[uint64]string // the first name of each inode that has several
+	links  map[inode]string // the first name of each inode that has several
 	buf    []byte
+	aligns bool
 }
 
-// write archives a directory, which must not change meanwhile. Equal trees give equal archives.
-func write(to io.Writer, dir string) error {
-	w := &writer{links: map[uint64]string{}, buf: make([]byte, chunkSize)}
+type inode struct{ device, number uint64 }
+
+// Write archives the file or the directory at path. Equal trees give equal archives. It fails if a file shrinks or
+// vanishes meanwhile.
+func Write(to io.Writer, path string) error { return write(to, path, false) }
+
+// WriteAligned is like Write, but pads the archive so that a backup repository can deduplicate it.
+func WriteAligned(to io.Writer, path string) error { return write(to, path, true) }
+
+func write(to io.Writer, path string, aligns bool) error {
+	w := &writer{links: map[inode]string{}, buf: make([]byte, chunkSize), aligns: aligns}
 	w.tar = tar.NewWriter(io.MultiWriter(to, &w.offset))
-	if err := w.addTree(dir, "."); err != nil {
+	if err := w.addTree(path, "."); err != nil {
 		return err
 	}
 	return w.tar.Close()
@@ -71,7 +89,7 @@ func write(to io.Writer, dir string) error {
 func (w *writer) addTree(path, name string) error {
 	dir, err := w.add(path, name)
 	if err != nil {
-		return fmt.Errorf("archive %.200q: %w", name, err)
+		return fmt.Errorf("read %.200q: %w", name, withoutPath(err))
 	}
 	if dir == nil {
 		return nil
@@ -100,7 +118,7 @@ func (w *writer) add(path, name string) (dir *os.File, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if isAligned(h) {
+	if w.aligns && isAligned(h) {
 		pad(h, int64(w.offset))
 	}
 	if err := w.tar.WriteHeader(h); err != nil || h.Size == 0 && !info.IsDir() {
@@ -115,7 +133,7 @@ func (w *writer) add(path, name string) (dir *os.File, err error) {
 	return nil, cmp.Or(err, w.tar.Flush())
 }
 
-// numericOwner keeps package tar from looking up a share's users in this server's database.
+// numericOwner keeps package tar from looking up the owners in this host's database.
 type numericOwner struct{ fs.FileInfo }
 
 func (numericOwner) Uname() (string, error) { return "", nil }
@@ -131,11 +149,12 @@ func (w *writer) header(path, name string, info fs.FileInfo) (*tar.Header, error
 	}
 	h.Name, h.Format, h.AccessTime, h.ChangeTime = name, tar.FormatPAX, time.Time{}, time.Time{}
 	if stat := info.Sys().(*syscall.Stat_t); stat.Nlink > 1 && !info.IsDir() {
-		if h.Linkname = w.links[stat.Ino]; h.Linkname != "" {
+		id := inode{stat.Dev, stat.Ino}
+		if h.Linkname = w.links[id]; h.Linkname != "" {
 			h.Typeflag, h.Size = tar.TypeLink, 0
 			return h, nil
 		}
-		w.links[stat.Ino] = name
+		w.links[id] = name
 	}
 	if h.PAXRecords, err = w.xattrs(path); err == nil && h.Typeflag == tar.TypeSymlink {
 		h.Linkname, err = os.Readlink(path)
@@ -145,11 +164,14 @@ func (w *writer) header(path, name string, info fs.FileInfo) (*tar.Header, error
 
 // xattrs returns a file's extended attributes as PAX records, without Ceph's layouts and statistics.
 func (w *writer) xattrs(path string) (map[string]string, error) {
+	records := map[string]string{}
 	n, err := unix.Llistxattr(path, w.buf)
+	if errors.Is(err, unix.ENOTSUP) {
+		return records, nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("list extended attributes: %w", err)
 	}
-	records := map[string]string{}
 	for name := range strings.SplitSeq(string(w.buf[:n]), "\x00") {
 		if name == "" || strings.HasPrefix(name, "ceph.") {
 			continue

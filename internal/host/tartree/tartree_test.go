@@ -1,4 +1,4 @@
-package archive
+package tartree
 
 import (
 	"archive/tar"
@@ -23,7 +23,7 @@ func must(t testing.TB, errs ...error) {
 
 func archiveOf(t *testing.T, dir string) []byte {
 	var b bytes.Buffer
-	must(t, write(&b, dir))
+	must(t, WriteAligned(&b, dir))
 	return b.Bytes()
 }
 
@@ -43,7 +43,7 @@ func TestRoundTrip(t *testing.T) {
 		touch "$(printf 'x\377')"; chmod 4751 a/file; chmod 1750 a .; touch -hd 2001-02-03 out a`)
 	must(t, unix.Setxattr(from+"/hard", "user.a=b", []byte("\x00v"), 0), unix.Setxattr(from+"/a", "user.empty", nil, 0))
 	saved := archiveOf(t, from)
-	must(t, extract(bytes.NewReader(saved), to))
+	must(t, Extract(bytes.NewReader(saved), to, Exact))
 	const list = `find . -printf '%p %M %n %T@ %l\n' | sort; cksum hard sparse`
 	if want, got := shell(t, from, list), shell(t, to, list); got != want {
 		t.Errorf("restored:\n%s\nwant:\n%s", got, want)
@@ -52,8 +52,35 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("the restored attributes differ (%v)", err)
 	}
 	clear(saved[headerSize:][:1024])
-	if extract(bytes.NewReader(saved), t.TempDir()) == nil {
+	if Extract(bytes.NewReader(saved), t.TempDir(), Exact) == nil {
 		t.Error("an archive with a zeroed header was accepted")
+	}
+}
+
+func TestMerge(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()
+	shell(t, from, `echo new >file; ln file hard; echo new >link; chmod 4755 file link; chmod 777 .`)
+	shell(t, to, `echo old | tee file hard kept; ln -s kept link; chmod 700 .`)
+	must(t, Extract(bytes.NewReader(archiveOf(t, from)), to, Basic))
+	const want = "700 755 file hard kept link new new old new\n"
+	if got := shell(t, to, `echo $(stat -c %a . file; ls -A; cat *)`); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestTruncatedArchive(t *testing.T) {
+	from := t.TempDir()
+	shell(t, from, `echo new | tee a b`)
+	var saved bytes.Buffer
+	must(t, Write(&saved, from))
+	for size := 0; size < saved.Len(); size += 256 {
+		to := t.TempDir()
+		must(t, os.WriteFile(to+"/a", []byte("old\n"), 0o600))
+		err := Extract(bytes.NewReader(saved.Bytes()[:size]), to, Basic)
+		got := shell(t, to, `echo $(ls -A; cat *)`)
+		if err == nil || !slices.Contains([]string{"a old\n", "a new\n", "a b new new\n"}, got) {
+			t.Errorf("after %d bytes: got %q and the error %v", size, got, err)
+		}
 	}
 }
 
@@ -99,7 +126,7 @@ func FuzzExtract(f *testing.F) {
 			return s
 		}
 		before := state()
-		_ = extract(&b, dir)
+		_ = Extract(&b, dir, Exact)
 		if _, err := os.Lstat(outside + "/new"); state() != before || err == nil {
 			t.Error("the archive changed files outside its directory")
 		}
