@@ -15,7 +15,7 @@ import (
 // volume asks a volume's store to plan the volume's placement and snapshots, or finishes the
 // volume's removal.
 func (p *Planner) volume(v *catalogv1.Volume) {
-	if v.GetRecovery() != nil && !v.GetRemoving() || p.volumeSettled(v) {
+	if record.AwaitsReplicas(v) || p.volumeSettled(v) {
 		return
 	}
 	store, next := p.driverOf(v), proto.CloneOf(v)

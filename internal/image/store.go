@@ -96,8 +96,10 @@ func NewStore(o Options) (*Store, error) {
 		if id, ok := strings.CutSuffix(e.Name(), suffix); ok && !names[e.Name()+layer.ImageSumsSuffix] {
 			s.MarkSuspect(id)
 		}
-		image, isSums := strings.CutSuffix(e.Name(), layer.ImageSumsSuffix)
-		if strings.HasPrefix(e.Name(), tempPrefix) || isSums && !names[image] {
+		extension := filepath.Ext(e.Name())
+		image := strings.TrimSuffix(e.Name(), extension)
+		staleSums := strings.HasSuffix(image, suffix) && (!names[image] || extension != layer.ImageSumsSuffix)
+		if strings.HasPrefix(e.Name(), tempPrefix) || staleSums {
 			if err := os.Remove(filepath.Join(s.dir, e.Name())); err != nil {
 				return nil, fmt.Errorf("remove file of interrupted import: %w", err)
 			}

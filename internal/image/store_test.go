@@ -96,7 +96,7 @@ func onlyFiles(t *testing.T, s *Store, images ...string) {
 	t.Helper()
 	var want []string
 	for _, name := range images {
-		want = append(want, name, name+".sums")
+		want = append(want, name, name+".xxh3")
 	}
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -474,7 +474,7 @@ func TestRemoveAndNames(t *testing.T) {
 
 func TestOpeningCleansUp(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range []string{".part-123", "A.raw", "A.raw.sums", "removed.raw.sums"} {
+	for _, name := range []string{".part-123", "A.raw", "A.raw.xxh3", "A.raw.sums", "removed.raw.xxh3"} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -35,6 +36,15 @@ func Take(v *catalogv1.Volume, h Primary, now time.Time) (wasClean bool, err err
 	v.Clean = false
 	v.Attachment = &argonv1.Attachment{ServerId: h.ServerID, MachineId: h.MachineID, Since: timestamppb.New(now)}
 	return wasClean, nil
+}
+
+// RecoveredSnapshot names a snapshot that a store has, and that the restored record v does not know.
+func RecoveredSnapshot(v *catalogv1.Volume, id uint32, now time.Time) *argonv1.Snapshot {
+	name := fmt.Sprint("recovered-", id)
+	for slices.ContainsFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetName() == name }) {
+		name += "a"
+	}
+	return &argonv1.Snapshot{Id: id, Name: name, Created: timestamppb.New(now)}
 }
 
 // Deposed returns ErrDeposed if the epoch in the volume's record differs from the given epoch. A

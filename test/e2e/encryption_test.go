@@ -24,14 +24,14 @@ type encryptedHost struct {
 	dir string
 }
 
-const plaintext = "this-text-must-stay-confidential"
+const plaintext, publicText = "this-text-must-stay-confidential", "this-text-is-public"
 
 // TestEncryptionAtRest takes a server with encrypted disks through a power failure, a key rotation, a restore of an
 // older catalog and the loss of its TPM. The host then becomes a server without the vote role in another cluster.
 func TestEncryptionAtRest(t *testing.T) {
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true, Settings: &argonv1.Settings{Lease: durationpb.New(time.Minute)}})
-	h := bootEncryptedHost(c, t)
+	h := bootEncryptedHost(c, t, harness.KVM)
 	h.fails("argon server install --minimal --encrypt /dev/vdb", "formats only empty devices")
 	dataKey := h.key("argon server install --minimal --encrypt /dev/vdc --init --address " + h.Address)
 	h.Run("argon cluster set --lease 1m && [ $(stat -c %a /var/lib/argon) = 700 ]")
@@ -41,14 +41,10 @@ func TestEncryptionAtRest(t *testing.T) {
 	h.write("b", "--class one")
 	h.Run("echo " + plaintext + " | argon secret set password")
 	secretKey := h.Run("cat /var/lib/argon/secret-keys/*")
-	h.Run("echo this-text-is-public >/data/control; sync")
+	h.Run("echo " + publicText + " >/data/control; sync")
 
 	h.PowerOff()
-	for text, want := range map[string]bool{"this-text-is-public": true, plaintext: false, secretKey: false, dataKey: false, oldKey: false} {
-		if out, _ := exec.Command("grep", append([]string{"-lF", text}, h.Disks()...)...).Output(); len(out) > 0 != want {
-			t.Errorf("%q is on the raw disks %q", text, out)
-		}
-	}
+	h.searchDisks(map[string]bool{publicText: true, plaintext: false, secretKey: false, dataKey: false, oldKey: false})
 	h.PowerOn()
 	h.verify("a", "b")
 	if events := h.Run("argon events"); strings.Contains(events, "disk-failed") {
@@ -65,7 +61,37 @@ func TestEncryptionAtRest(t *testing.T) {
 	h.moveDisk(c)
 }
 
-func bootEncryptedHost(c *harness.Cluster, t *testing.T) *encryptedHost {
+// TestEncryptedStore takes a Ceph store with an encrypted disk through a power failure and its removal.
+func TestEncryptedStore(t *testing.T) {
+	harness.NeedRoot(t)
+	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
+	h := bootEncryptedHost(c, t, harness.Ceph)
+	h.Timeout *= 3
+	h.Run("argon server install --minimal --encrypt /dev/vdc --init --address " + h.Address + " && argon cluster set --lease 1m")
+	h.Run("argon store create big --encrypt --disk e1:/dev/vdd")
+	h.await("argon store show big", "healthy")
+	h.await("argon disk ls", "ceph:big.*yes")
+	h.Run(fmt.Sprintf("yes %s | head -c 1M >/run/in; argon volume import a /run/in --format raw --encrypt --store big", plaintext))
+	h.Run("echo " + publicText + " >/data/control; sync")
+
+	h.PowerOff()
+	h.searchDisks(map[string]bool{publicText: true, plaintext: false, "bluestore block device": false})
+	h.PowerOn()
+	h.verify("a")
+	h.Run("argon volume rm a --yes && argon store rm big --yes")
+	h.await("wipefs /dev/vdd | wc -c", "^0")
+}
+
+// searchDisks checks which texts are on the raw disks of the stopped host.
+func (h *encryptedHost) searchDisks(expected map[string]bool) {
+	for text, want := range expected {
+		if out, _ := exec.Command("grep", append([]string{"-lF", text}, h.Disks()...)...).Output(); len(out) > 0 != want {
+			h.t.Errorf("%q is on the raw disks %q", text, out)
+		}
+	}
+}
+
+func bootEncryptedHost(c *harness.Cluster, t *testing.T, system harness.System) *encryptedHost {
 	h := &encryptedHost{t: t, dir: t.TempDir()}
 	h.newTPM()
 	hardware := []string{
@@ -76,7 +102,7 @@ func bootEncryptedHost(c *harness.Cluster, t *testing.T) *encryptedHost {
 		must(t, exec.Command("qemu-img", "create", "-f", "qcow2", path, "8G").Run())
 		hardware = append(hardware, "-drive", "if=virtio,format=qcow2,cache=writeback,file="+path)
 	}
-	h.EmulatedHost = c.AddServer(harness.KVM, 0, "e1", harness.Package(t), hardware...)
+	h.EmulatedHost = c.AddServer(system, 0, "e1", harness.Package(t), hardware...)
 	return h
 }
 

@@ -489,7 +489,7 @@ func scrubDoesNotGuess(t *testing.T, c *harness.Cluster) {
 	})
 	must(t, holder.Kill(t.Context()))
 	corruptFile(t, files[1], 3<<20, 4096)
-	checksumFiles, err := filepath.Glob(filepath.Join(filepath.Dir(files[1]), "*.sums"))
+	checksumFiles, err := filepath.Glob(filepath.Join(filepath.Dir(files[1]), "*.xxh3"))
 	must(t, err)
 	for _, name := range checksumFiles { // A replica that lacks only some of them is rebuilt instead.
 		must(t, os.Remove(name))

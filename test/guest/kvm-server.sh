@@ -3,7 +3,7 @@
 # Argon. OUTPUT is a directory with the files kernel, initrd and root.img. At each boot, the system
 # mounts its second disk at /data, runs /data/script, and then runs a shell on the console.
 #
-#   kvm-server.sh OUTPUT SUITE
+#   kvm-server.sh OUTPUT SUITE [kvm|ceph]
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -19,6 +19,7 @@ options=(--dpkgopt=force-unsafe-io)
 for path in /usr/share/{doc,locale,man} '/usr/lib/modules/*/kernel/'{sound,drivers/{gpu,media,net/{ethernet,wireless}}}; do
 	options+=(--dpkgopt="path-exclude=$path/*")
 done
+[[ ${3:-} != ceph ]] || options+=("--include=ceph-mon,ceph-mgr,ceph-osd,ceph-mds,ceph-common,qemu-block-extra")
 # shellcheck disable=SC2016
 mmdebstrap --quiet --variant=minbase "${options[@]}" \
 	--include=linux-image-amd64,initramfs-tools,systemd-sysv,udev,dbus,kmod,apparmor,procps,iproute2 \

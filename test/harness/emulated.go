@@ -26,14 +26,18 @@ var (
 	ARM64  = System{"arm64", "bookworm"}
 	// KVM is built by test/guest/kvm-server.sh instead. It has systemd, and keeps its root file system across a reset.
 	KVM = System{"kvm", "trixie"}
+	// Ceph is like KVM, and also has Ceph's daemons.
+	Ceph = System{"ceph", "trixie"}
 )
+
+func (s System) hasSystemd() bool { return s == KVM || s == Ceph }
 
 // command returns the emulator's command line, without the data disk and the NIC.
 func (s System) command(t testing.TB) []string {
 	const options = "quiet mitigations=off nokaslr cryptomgr.notests init_on_alloc=0 hardened_usercopy=off"
 	common := []string{"-m", "2816", "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"}
-	if s == KVM {
-		dir, root := build(t, "kvm-server.sh", "kvm-"+s.suite, s.suite), filepath.Join(t.TempDir(), "root.qcow2")
+	if s.hasSystemd() {
+		dir, root := build(t, "kvm-server.sh", s.kind+"-"+s.suite, s.suite, s.kind), filepath.Join(t.TempDir(), "root.qcow2")
 		if err := Make(root, exec.Command("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", dir+"/root.img", root)); err != nil {
 			t.Fatal(err)
 		}
@@ -150,7 +154,7 @@ sync
 until [ -S /run/argon/admin.sock ]; do sleep 1; done`
 
 // AddServer boots the nth emulated host of a cluster that has network namespaces, and starts the
-// given Argon binary on it. For the system KVM, the binary is a Debian package. The server has not joined yet.
+// given Argon binary on it. For a system with systemd, the binary is a Debian package. The server has not joined yet.
 // hardware lists more arguments for the emulator.
 func (c *Cluster) AddServer(s System, n int, name, binary string, hardware ...string) *EmulatedHost {
 	c.T.Helper()
@@ -159,7 +163,7 @@ func (c *Cluster) AddServer(s System, n int, name, binary string, hardware ...st
 		c.T.Fatal(err)
 	}
 	script, file := serverScript, "bin/argon"
-	if s == KVM {
+	if s.hasSystemd() {
 		script, file = packageScript, "argon.deb"
 	}
 	h := newEmulatedHost(c.T, s, fmt.Sprintf(script, name, address), map[string]string{file: binary})

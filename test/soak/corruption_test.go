@@ -49,7 +49,7 @@ func TestSoakCorruption(t *testing.T) {
 	e.Argon(e.S(1), "image", "import", "base", file, "--format", "raw")
 	e.Argon(e.S(1), "volume", "create", "v", "--image", "base", "--replicas", "2")
 	for round := 0; e.injected < *corruptions; round++ {
-		e.round([]string{"*.data", "image", "layer-*.sums", "*.data", "superblock", "layer-*.sums", "*.data", "*.table"}[round%8])
+		e.round([]string{"*.data", "image", "layer-*.xxh3", "*.data", "superblock", "layer-*.xxh3", "*.data", "*.table"}[round%8])
 	}
 	e.loseRange()
 	counted := checksumErrors(e.Cluster)

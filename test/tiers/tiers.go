@@ -68,7 +68,7 @@ var Long = []string{
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.
 	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn",
-	"TestEncryptionAtRest", "TestEncryptedOSD",
+	"TestEncryptionAtRest", "TestEncryptedOSD", "TestEncryptedStore",
 	// This test boots a distribution kernel several times.
 	"TestBurnIn",
 	// This test needs SeaweedFS.

@@ -142,7 +142,7 @@ const ReasonMissing = "its files are missing or damaged"
 func Missing(r *argonv1.Replica) bool { return r.GetReason() == ReasonMissing }
 
 // Unreadable reports whether a replica cannot serve data even if its server s is alive. Such a replica adds no
-// redundancy, and no other replica may be given up in its favour (D2).
+// redundancy, so it must not justify the deletion of another replica (D2).
 func Unreadable(s *argonv1.Server, r *argonv1.Replica) bool { return OnBadDisk(s, r) || Missing(r) }
 
 // Misplaced reports whether a replica must leave its disk because the disk is bad, being evacuated

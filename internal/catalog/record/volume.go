@@ -45,6 +45,11 @@ func Clean(v *catalogv1.Volume) bool { return v.GetClean() || v.GetEpoch() == 0 
 // AwaitsRecovery follows the name of a volume that cannot be used because Volume.recovery is set.
 const AwaitsRecovery = "is waiting for its record to be rebuilt from its replicas"
 
+// AwaitsReplicas reports whether the leader has yet to rebuild a volume's record from the reports of its replicas.
+func AwaitsReplicas(v *catalogv1.Volume) bool {
+	return v.GetRecovery() != nil && !v.GetRemoving() && !External(v)
+}
+
 // Replica returns a volume's replica with the given ID, or nil if there is none.
 func Replica(v *catalogv1.Volume, id uint32) *argonv1.Replica {
 	for _, r := range v.GetReplicas() {

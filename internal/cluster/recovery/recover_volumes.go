@@ -102,9 +102,8 @@ func distrustVolume(v *catalogv1.Volume, now time.Time) {
 	v.TemporaryFor = nil // The import may have finished.
 	if record.External(v) {
 		v.RollbackTo = 0
-	} else {
-		mirror.BeginRecovery(v)
 	}
+	mirror.BeginRecovery(v)
 	mirror.StartHistory(v, now)
 }
 

@@ -1,5 +1,5 @@
 // Package volumerecovery is the leader's loop that rebuilds the records of volumes after a recovery of the catalog.
-// The rules belong in volume/mirror.
+// The rules belong in volume/mirror. An external store rebuilds the records of its own volumes.
 package volumerecovery
 
 import (
@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
@@ -45,7 +46,7 @@ func (l Leader) Run(ctx context.Context) error {
 func (l Leader) pass(ctx context.Context, st *catalog.State) (waiting bool) {
 	var inv *volumes.Inventory
 	for v := range st.Volumes.Values() {
-		if v.GetRecovery() == nil || v.GetRemoving() {
+		if !record.AwaitsReplicas(v) {
 			continue
 		}
 		if inv == nil {

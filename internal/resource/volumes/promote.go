@@ -86,7 +86,7 @@ func (s Service) promoteRecorded(ctx context.Context, v *catalogv1.Volume, r *ar
 func (s Service) promoteFound(ctx context.Context, st *catalog.State, v *catalogv1.Volume, server string) (string, error) {
 	if wasMovingTo(v, server) {
 		driver.AssumeMoved(v, s.Env.Now())
-		v.Recovery = nil
+		v.Recovery.Obstacle = nil // The store rebuilds the rest.
 		return "any data that the move had not copied", nil
 	}
 	survey := TakeInventory(ctx, s.Env, st).survey(v)

@@ -131,6 +131,8 @@ func (cephStore) Health(st *catalog.State, v *catalogv1.Volume) (argonv1.VolumeH
 		return unavailable, record.Hintf("store %s no longer exists", v.GetStoreName())
 	case !record.RBDReady(record.RBDImage(v)):
 		return beingCreated, cmp.Or(advice, record.Hint("being created in store "+v.GetStoreName()))
+	case v.GetRecovery() != nil:
+		return unavailable, cmp.Or(advice, recoveryAdvice(v))
 	case status.GetFull():
 		return degraded, record.Hint(record.StoreFull(v.GetStoreName()))
 	case status.GetHealth() == argonv1.StoreHealth_STORE_HEALTH_UNAVAILABLE:
@@ -189,6 +191,8 @@ func (cephStore) Unavailable(_ *catalog.State, v *catalogv1.Volume) string {
 	switch i := record.RBDImage(v); {
 	case v.GetRemoving():
 		return "is being removed"
+	case record.RBDReady(i) && v.GetRecovery() != nil:
+		return record.AwaitsRecovery
 	case record.RBDReady(i):
 		return ""
 	case i.GetProblem() != "":

@@ -105,7 +105,8 @@ func (replicaStore) Health(st *catalog.State, v *catalogv1.Volume) (health argon
 	return degraded, record.Hintf("%d of %d replicas: add servers with free disk", set, wanted)
 }
 
-// missingAdvice takes the names of the servers whose in-sync replicas are missing, and of those that are down.
+// missingAdvice describes how to recover from missing in-sync replicas. missing and away are the names of the servers
+// that have lost their replicas, and of the servers that are down.
 func missingAdvice(v *catalogv1.Volume, missing, away []string) *argonv1.Hint {
 	problem := "the files of the in-sync replica on " + strings.Join(missing, ", ") + " are missing or damaged: "
 	switch {

@@ -1,13 +1,16 @@
 package layer
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/zeebo/xxh3"
 
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -38,8 +41,7 @@ const (
 // then stays unreadable even if a power failure makes its region unverified, unless it has changed.
 type checkedFile struct {
 	data, sums File
-	page       int64  // bytes per checksum
-	zeroCRC    uint32 // the CRC of a page of zeros
+	page       int64 // bytes per checksum
 	marker     *wire.Marker
 	// unverified, if not nil, reports whether the page at an offset may lack its checksum.
 	unverified func(off int64) bool
@@ -67,18 +69,25 @@ type checkedFile struct {
 }
 
 func newCheckedFile(data, sums File, page int64) *checkedFile {
-	return &checkedFile{
-		data: data, sums: sums, page: page, zeroCRC: crc32.Checksum(zeroPage[:page], castagnoli), reported: map[int64]bool{},
-	}
+	return &checkedFile{data: data, sums: sums, page: page, reported: map[int64]bool{}}
 }
 
 // sumsSize returns the size of the checksum file for size bytes of data.
 func sumsSize(size, page int64) int64 { return (size + page - 1) / page * sumSize }
 
-// sum returns the checksum of a page, which is padded with zeros. That of a page of zeros is 0, so a hole in the data
-// file needs only a hole in the checksum file.
+// sum returns the checksum of a page, which is padded with zeros. Only a page of zeros has the checksum 0, so a hole in
+// the data file needs only a hole in the checksum file.
+//
+// A CRC would not do. All pages that end with their own CRC, such as the extent blocks of ext4, have the same CRC, so the
+// loss of a write to one of them would go unnoticed.
 func (c *checkedFile) sum(p []byte) uint32 {
-	return crc32.Update(crc32.Checksum(p, castagnoli), castagnoli, zeroPage[len(p):c.page]) ^ c.zeroCRC
+	if bytes.Equal(p, zeroPage[:len(p)]) {
+		return 0
+	}
+	if int64(len(p)) < c.page {
+		p = slices.Concat(p, zeroPage[len(p):c.page])
+	}
+	return max(1, uint32(xxh3.Hash(p)))
 }
 
 // sumList holds the entries of consecutive pages.

@@ -26,7 +26,6 @@ func (c *checkedFile) put(s span, p []byte, thin bool) error {
 func (c *checkedFile) punch(s span) error {
 	c.punching.RLock()
 	defer c.punching.RUnlock()
-	// Even the checksum 0 can change when a part of its page is zeroed.
 	head, pages, tail := c.align(s)
 	for _, part := range []span{head, tail} {
 		if part.len() == 0 {
@@ -270,7 +269,7 @@ func (c *checkedFile) recomputeStripe(s span) (read int64, _ error) {
 			sums.set(i, current, next)
 		}
 	}
-	if err == nil && !slices.Equal(stored, sums) {
+	if err == nil && (hasData || !slices.Equal(stored, sums)) { // After a failed sync, only the page cache has them.
 		err = c.writeSums(s, sums)
 	}
 	return int64(len(p)), err

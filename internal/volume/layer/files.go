@@ -18,7 +18,7 @@ const (
 	// sumsSentinel is an empty file. It tells the loss of the only checksum file from an earlier version's cleanup, which
 	// deletes both.
 	sumsSentinel = "sentinel" + sumsSuffix
-	sumsSuffix   = ".sums"
+	sumsSuffix   = ".xxh3"
 )
 
 func dataName(layer uint32) string  { return fmt.Sprintf("layer-%08d.data", layer) }

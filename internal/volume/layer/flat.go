@@ -48,7 +48,7 @@ type Flat struct {
 // files when they start, so they leave no outdated checksums behind.
 func FlatSidecars(name string) (sums, states string) {
 	hidden := path.Join(path.Dir(name), "."+path.Base(name))
-	return hidden + ".sums", hidden + ".states"
+	return hidden + sumsSuffix, hidden + ".states"
 }
 
 // OpenFlat opens an existing raw image, and creates its other files if necessary. bootID identifies the current kernel
@@ -210,15 +210,17 @@ func (f *Flat) Checkpoint(syncData func() error) error {
 	if bytes.IndexByte(*f.states.Load(), regionDirty) < 0 {
 		return nil
 	}
-	if err := errors.Join(syncData(), f.file.syncSums()); err != nil { // This shortens the pause.
-		return err
-	}
+	_, _ = syncData(), f.file.syncSums() // This shortens the pause. Both would fail again below.
 	f.writing.Lock()
 	defer f.writing.Unlock()
-	if err := errors.Join(syncData(), f.file.syncSums()); err != nil {
+	all := span{0, int64(len(*f.states.Load())) * flatRegion}
+	if err := f.file.syncSums(); err != nil { // The kernel may drop the checksums, as a power failure would.
+		return errors.Join(err, f.mark(all, regionDirty, regionUnverified))
+	}
+	if err := syncData(); err != nil {
 		return err
 	}
-	return f.mark(span{0, int64(len(*f.states.Load())) * flatRegion}, regionDirty, regionSynced)
+	return f.mark(all, regionDirty, regionSynced)
 }
 
 // Unverified returns the offsets of the regions that lack checksums.

@@ -2,8 +2,10 @@ package layer_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"testing"
 
@@ -174,11 +176,51 @@ func TestLostChecksumFileIsNotRecomputed(t *testing.T) {
 	})
 }
 
-// A guest can write a page that has the checksum of zeros.
-func TestPunchInPageWithChecksumZero(t *testing.T) {
+// Guests write pages that contain their own CRC. The disk may lose such a write, or zero such a page.
+func TestLostWriteOfPageWithItsOwnCRC(t *testing.T) {
+	withCRC := func(b byte) []byte {
+		page := bytes.Repeat([]byte{b}, 4092)
+		return binary.LittleEndian.AppendUint32(page, crc32.Checksum(page, crc32.MakeTable(crc32.Castagnoli)))
+	}
+	for _, tt := range []struct{ written, stored []byte }{
+		{withCRC(1), withCRC(2)},
+		{crcOfZeros, make([]byte, 4096)},
+	} {
+		rapid.Check(t, func(t *rapid.T) {
+			m := flatWith(t, tt.written)
+			_, err := m.raw().WriteAt(tt.stored, 0)
+			m.must(err)
+			if err := m.flat.ReadAt(make([]byte, 4096), 0); !errors.Is(err, volume.ErrDamaged) {
+				t.Fatalf("read of the wrong page: %v", err)
+			}
+		})
+	}
+}
+
+// crcOfZeros starts a page that has the same CRC-32C as a page of zeros.
+var crcOfZeros = append(make([]byte, 510), 0xf1, 0x76, 0xec, 0x05, 0x01)
+
+func TestPunchInPartOfPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := flatWith(t, append(make([]byte, 510), 0xf1, 0x76, 0xec, 0x05, 0x01))
+		m := flatWith(t, crcOfZeros)
 		m.must(m.flat.Punch(0, 512))
 		m.must(m.flat.ReadAt(make([]byte, 4096), 0))
+	})
+}
+
+func TestFailedSyncOfChecksumsCausesNoMismatch(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := flatWith(t, []byte("old"))
+		m.must(errors.Join(m.flat.WriteAt(bytes.Repeat([]byte{1}, 4096), 0), m.flat.Sync()))
+		m.fs.FailSync = true
+		if err := m.flat.Checkpoint(func() error { return nil }); err == nil {
+			t.Fatal("the checkpoint ignored a failed sync")
+		}
+		m.open()
+		m.must(errors.Join(m.flat.Recompute(0), m.flat.Checkpoint(m.flat.Sync)))
+		m.fs.Crash()
+		m.open()
+		m.verified = true
+		m.check(t)
 	})
 }

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/volume"
 )
 
 // This file rebuilds a volume's record from its replicas (D3).
@@ -103,7 +103,7 @@ func (b rebuilder) rebuildSnapshots(v *catalogv1.Volume) (notes []string) {
 			continue
 		}
 		if s == nil || record.Taken(s) && !sameSnapshot(s, found) {
-			s = &argonv1.Snapshot{Id: found.GetId(), Name: b.unusedName(found.GetId()), Created: timestamppb.New(b.now)}
+			s = volume.RecoveredSnapshot(b.old, found.GetId(), b.now)
 			notes = append(notes, fmt.Sprintf("snapshot %s was found", s.GetName()))
 		}
 		if !record.Taken(s) { // A resynced replica has a snapshot at the volume's later size, so the record knows better.
@@ -134,14 +134,6 @@ func (b rebuilder) rebuildSnapshots(v *catalogv1.Volume) (notes []string) {
 // recovery. A replica can have the generation of an earlier attempt to take the snapshot.
 func sameSnapshot(recorded, found *argonv1.Snapshot) bool {
 	return found.GetId() == recorded.GetId() && recorded.GetGeneration()-found.GetGeneration() < generationGap
-}
-
-func (b rebuilder) unusedName(snapshotID uint32) string {
-	name := fmt.Sprint("recovered-", snapshotID)
-	for slices.ContainsFunc(b.old.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetName() == name }) {
-		name += "a"
-	}
-	return name
 }
 
 // hasWhole reports whether a replica has a copy of the snapshot that no power failure has interrupted.

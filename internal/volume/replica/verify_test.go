@@ -228,9 +228,9 @@ func TestReplicaGainsChecksums(t *testing.T) {
 	d.write(s, 0, 'a', 1)
 	d.must(s.Snapshot(1, 2))
 	d.must(s.Close(true))
-	for _, name := range []string{"layer-00000000.sums", "layer-00000001.sums", "sentinel.sums"} {
+	for _, name := range []string{"layer-00000000.xxh3", "layer-00000001.xxh3", "sentinel.xxh3"} {
 		d.must(d.fs.RemoveAll("/volumes/v/1/" + name))
-		if _, err := layer.Open(d.fs, "/volumes/v/1", "", nil); (err == nil) != (name == "sentinel.sums") {
+		if _, err := layer.Open(d.fs, "/volumes/v/1", "", nil); (err == nil) != (name == "sentinel.xxh3") {
 			t.Fatalf("open after the removal of %s: %v", name, err)
 		}
 	}

@@ -23,6 +23,8 @@ const (
 	commandTimeout = time.Minute
 	// features is given explicitly, because a Ceph cluster can change the default.
 	features = "--image-feature=layering,exclusive-lock,object-map,fast-diff,deep-flatten"
+	// snapshotPrefix and a generation form the name of a snapshot.
+	snapshotPrefix = "g"
 )
 
 var errTimeout = fmt.Errorf("no response from Ceph within %v", commandTimeout)
@@ -44,7 +46,7 @@ func (i image) String() string {
 
 // at returns the image's snapshot of the given generation.
 func (i image) at(generation uint64) image {
-	i.snapshot = "g" + strconv.FormatUint(generation, 10)
+	i.snapshot = snapshotPrefix + strconv.FormatUint(generation, 10)
 	return i
 }
 

@@ -22,6 +22,7 @@ type Task string
 const (
 	TaskNone    Task = ""
 	TaskCreate  Task = "create"
+	TaskInspect Task = "inspect"
 	TaskPrune   Task = "delete snapshots of"
 	TaskFlatten Task = "flatten"
 	TaskRemove  Task = "delete"
@@ -34,6 +35,8 @@ func NextTask(v *catalogv1.Volume, i *argonv1.RbdImage) Task {
 		return TaskRemove
 	case i.GetState() == record.RBDCreating:
 		return TaskCreate
+	case i == record.RBDImage(v) && v.GetRecovery() != nil:
+		return TaskInspect
 	case len(unusedSnapshots(v, i)) > 0:
 		return TaskPrune
 	case i == record.RBDImage(v) && v.GetBase().GetFlattening():
@@ -53,7 +56,12 @@ func unusedSnapshots(v *catalogv1.Volume, i *argonv1.RbdImage) []uint64 {
 // Maintain does the next task for an image, and writes the result or the problem to the volume's record.
 func (s *Store) Maintain(ctx context.Context, v *catalogv1.Volume, i *argonv1.RbdImage) error {
 	task, problem := NextTask(v, i), ""
-	err := s.execute(ctx, task, v, i)
+	var err error
+	if task == TaskInspect {
+		err = s.rebuild(ctx, v, i)
+	} else {
+		err = s.execute(ctx, task, v, i)
+	}
 	if err != nil {
 		err = fmt.Errorf("%s RBD image in store %s: %w", task, i.GetStore(), err)
 		if problem = fieldlimit.Truncate(err.Error()); problem == i.GetProblem() || ctx.Err() != nil {

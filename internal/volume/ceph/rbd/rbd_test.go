@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -21,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/internal/volume/ceph/deploy"
 	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/storetest"
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
@@ -47,6 +50,7 @@ func TestRBD(t *testing.T) {
 	t.Run("clones and snapshots", f.clonesAndSnapshots)
 	t.Run("fencing", func(t *testing.T) { f.fencing(t, false) })
 	t.Run("fencing after a catalog restore", func(t *testing.T) { f.fencing(t, true) })
+	t.Run("record after a catalog restore", f.restoredRecord)
 	t.Run("gateway crash", f.gatewayCrash)
 	t.Run("conformance", func(t *testing.T) {
 		storetest.RunExternal(t, storetest.External{
@@ -186,6 +190,52 @@ func takeSnapshot(t *testing.T, records *storetest.Records, id uint32) *argonv1.
 		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{Id: id, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING})
 	})
 	return record.Snapshot(records.Await(t, "v", func(v *catalogv1.Volume) bool { return record.Taken(record.Snapshot(v, id)) }), id)
+}
+
+// restoredRecord brings back a record from before a resize, a new snapshot and the deletion of another.
+func (f *fixture) restoredRecord(t *testing.T) {
+	records := storetest.NewRecords()
+	s := f.open(t, records)
+	f.create(t, records, newVolume("v", mib, nil))
+	a := attach(t, s, "v")
+	takeSnapshot(t, records, 1)
+	takeSnapshot(t, records, 2)
+	saved := proto.CloneOf(records.Volume("v"))
+	records.Change("v", func(v *catalogv1.Volume) { v.Snapshots, v.DesiredSizeBytes = v.Snapshots[1:], 2*mib })
+	f.maintain(t, records, "v", TaskPrune)
+	records.Await(t, "v", func(v *catalogv1.Volume) bool { return !record.Growing(v) })
+	must(t, storetest.Do(a, fill(0, 2*mib, 'a')))
+	takeSnapshot(t, records, 3)
+	must(t, storetest.Do(a, fill(0, 2*mib, 'b')))
+	must(t, a.Detach(t.Context()))
+
+	restore := func(v *catalogv1.Volume) {
+		v.Snapshots, v.SizeBytes, v.Generation, v.NextSnapshotId = saved.Snapshots, saved.SizeBytes, saved.Generation, 3
+		v.RbdImages[0].SnapshotGenerations = saved.RbdImages[0].SnapshotGenerations
+		mirror.BeginRecovery(v)
+		mirror.StartHistory(v, time.Now())
+	}
+	records.Change("v", restore)
+	if _, err := s.Attach(t.Context(), volume.AttachRequest{VolumeID: "v", Epoch: saved.GetEpoch()}); err == nil {
+		t.Fatal("the volume was attached with its outdated record")
+	}
+	f.maintain(t, records, "v", TaskInspect)
+	if got := records.Volume("v").GetSnapshots(); len(got) != 2 || got[0].GetId() != 2 || got[1].GetName() != "recovered-3" {
+		t.Fatalf("snapshots = %v, want 2 and recovered-3", got)
+	}
+	a = attach(t, s, "v")
+	checkContent(t, "after the restore", a, fill(0, 2*mib, 'b').Data)
+	records.Change("v", func(v *catalogv1.Volume) { v.RollbackTo = 3 })
+	records.Await(t, "v", func(v *catalogv1.Volume) bool { return v.GetRollbackTo() == 0 })
+	checkContent(t, "in the recovered snapshot", a, fill(0, 2*mib, 'a').Data)
+
+	must(t, a.Detach(t.Context()))
+	records.Change("v", restore)
+	records.Change("v", func(v *catalogv1.Volume) { v.RbdImages[0].Name += "-removed" })
+	v := records.Volume("v")
+	if err := s.Maintain(t.Context(), v, v.GetRbdImages()[0]); err == nil || records.Volume("v").GetRecovery() == nil {
+		t.Errorf("the record of a removed image was rebuilt: %v", err)
+	}
 }
 
 // memorySink applies an export to a byte slice.

@@ -36,14 +36,14 @@ func (s *server) corrupt() {
 	if r, err := s.store.Get(volumeID, uint32(s.number)); err != nil || r.Unverified() {
 		return
 	}
-	kinds := []string{".data", ".data", ".data", ".sums", ".table", "superblock"}
+	kinds := []string{".data", ".data", ".data", ".xxh3", ".table", "superblock"}
 	if s.corrupted == ".table" || s.corrupted == "superblock" {
 		return
 	}
 	kind := cmp.Or(s.corrupted, kinds[w.rng.IntN(len(kinds))])
 	dir := fmt.Sprintf("/volumes/%s/%d/", volumeID, s.number)
 	names, _ := s.fs.ReadDir(dir)
-	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, kind) || name == "sentinel.sums" })
+	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, kind) || name == "sentinel.xxh3" })
 	name, how := dir+names[w.rng.IntN(len(names))], simfs.Corruption(w.rng.IntN(int(simfs.Corruptions)))
 	if kind == ".data" && w.based && w.chance(0.2) {
 		name = imageFile
