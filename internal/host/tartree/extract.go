@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -57,17 +58,26 @@ func Extract(from io.Reader, top string, keep Attributes) error {
 	x.syncs.SetLimit(parallelSyncs)
 	err := x.addAll(tar.NewReader(untilTrailer{from}))
 	err = errors.Join(err, x.leaveUntil(""))
-	if parent, err := os.Open(path.Dir(path.Clean(top))); err == nil { // The user may lack the right to read it.
-		_ = parent.Sync() // The parent of a mount point may not support this.
-		_ = parent.Close()
-	}
-	if err := errors.Join(err, x.syncs.Wait()); err != nil {
+	if err := errors.Join(err, x.syncs.Wait(), syncParent(top)); err != nil {
 		return err
 	}
 	if n, _ := from.Read(x.buf); n > 0 { // Zeros in place of a header look like the end.
 		return errors.New("read archive: a file header is damaged")
 	}
 	return nil
+}
+
+func syncParent(name string) error {
+	parent, err := os.Open(path.Dir(path.Clean(name)))
+	if err != nil { // The user may lack the right to read it.
+		return nil
+	}
+	defer parent.Close()
+	err = parent.Sync()
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EROFS) { // The parent of a mount point may not support this.
+		return nil
+	}
+	return err
 }
 
 // untilTrailer makes the end of a stream an error, because package tar accepts an archive that is cut between two files.
@@ -154,27 +164,40 @@ func (x *extractor) add(h *tar.Header, content io.Reader) error {
 		return errors.New("it is neither a file nor a directory")
 	}
 	if x.keep == Exact {
-		return x.create(at, h, content, false)
+		dir, name := path.Split(at)
+		return x.create(dir, name, h, content, false)
 	}
-	// The name repeats, so that the next attempt removes what a killed process has left.
-	dir, name := path.Split(at)
-	temporary := fmt.Sprintf("%s.argon-copy-%.8x", dir, sha256.Sum256([]byte(name)))
-	_ = os.Remove(temporary)
-	defer os.Remove(temporary)
-	_, missing := os.Lstat(at)
-	if err := x.create(temporary, h, content, missing == nil); err != nil {
-		return err
-	}
-	return os.NewSyscallError("rename", unix.Rename(temporary, at))
+	return x.replace(at, h, content)
 }
 
-// create creates an entry other than a directory.
-func (x *extractor) create(at string, h *tar.Header, content io.Reader, syncNow bool) (err error) {
+// replace creates an entry in a temporary directory, and then renames it. The directory's name repeats, so that the next
+// attempt removes what a killed process has left. The entry's name does not, so that a concurrent copy to the same
+// path fails instead of renaming this copy's incomplete file.
+func (x *extractor) replace(at string, h *tar.Header, content io.Reader) error {
+	dir, name := path.Split(at)
+	staging := fmt.Sprintf(".argon-copy-%.8x", sha256.Sum256([]byte(name)))
+	_ = os.RemoveAll(dir + staging)
+	if err := os.Mkdir(dir+staging, 0o700); err != nil {
+		return err
+	}
+	temporary := path.Join(staging, rand.Text())
+	defer os.Remove(dir + staging)
+	defer os.Remove(dir + temporary)
+	_, missing := os.Lstat(at)
+	if err := x.create(dir, temporary, h, content, missing == nil); err != nil {
+		return err
+	}
+	return os.NewSyscallError("rename", unix.Rename(dir+temporary, at))
+}
+
+// create creates an entry other than a directory. name is relative to dir, which is the entry's parent and ends with a slash.
+func (x *extractor) create(dir, name string, h *tar.Header, content io.Reader, syncNow bool) (err error) {
+	at := dir + name
 	switch h.Typeflag {
 	case tar.TypeReg:
 		return x.createFile(at, h, content, syncNow)
 	case tar.TypeLink:
-		return x.link(h.Linkname, path.Join(path.Dir(h.Name), path.Base(at)))
+		return x.link(h.Linkname, path.Join(path.Dir(h.Name), name))
 	case tar.TypeSymlink:
 		err = os.Symlink(h.Linkname, at)
 	case tar.TypeFifo:

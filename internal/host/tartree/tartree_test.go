@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"errors"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -68,6 +69,38 @@ func TestMerge(t *testing.T) {
 	}
 }
 
+func TestConcurrentCopiesToOneFile(t *testing.T) {
+	dir := t.TempDir()
+	// start begins a copy. The function that it returns sends the rest of the archive, and returns the result.
+	start := func(content byte) func() error {
+		must(t, os.WriteFile(dir+"/source", bytes.Repeat([]byte{content}, 4096), 0o600))
+		var saved bytes.Buffer
+		must(t, Write(&saved, dir+"/source"))
+		r, w := io.Pipe()
+		result := make(chan error)
+		go func() {
+			err := Extract(r, dir+"/target", Basic)
+			r.Close()
+			result <- err
+		}()
+		_, _ = w.Write(saved.Next(saved.Len() - 3000))
+		return func() error {
+			_, _ = saved.WriteTo(w)
+			w.Close()
+			return <-result
+		}
+	}
+	first, second := start('a'), start('b')
+	err := first()
+	if got, _ := os.ReadFile(dir + "/target"); err == nil && bytes.Count(got, []byte("a")) != 4096 {
+		t.Errorf("the first copy succeeded, but the file has %.20q", got)
+	}
+	must(t, second())
+	if got := shell(t, dir, `echo $(ls -A; tr -s b <target)`); got != "source target b\n" {
+		t.Errorf("after both copies: %q", got)
+	}
+}
+
 func TestTruncatedArchive(t *testing.T) {
 	from := t.TempDir()
 	shell(t, from, `echo new | tee a b`)
@@ -103,10 +136,12 @@ func TestLargeFilesAreAligned(t *testing.T) {
 func FuzzExtract(f *testing.F) {
 	for _, name := range []string{"up/new", "../new", "..", "up", "link", "new"} {
 		for _, kind := range []byte{tar.TypeReg, tar.TypeDir, tar.TypeLink, tar.TypeSymlink} {
-			f.Add(name, "up/victim", kind)
+			for _, keep := range []Attributes{Basic, Owners, Exact} {
+				f.Add(name, "up/victim", kind, byte(keep))
+			}
 		}
 	}
-	f.Fuzz(func(t *testing.T, name, target string, kind byte) {
+	f.Fuzz(func(t *testing.T, name, target string, kind, keep byte) {
 		outside := t.TempDir()
 		dir, victim := filepath.Join(outside, "dir"), filepath.Join(outside, "victim")
 		must(t, os.Mkdir(dir, 0o700), os.WriteFile(victim, []byte("kept"), 0o600))
@@ -126,7 +161,7 @@ func FuzzExtract(f *testing.F) {
 			return s
 		}
 		before := state()
-		_ = Extract(&b, dir, Exact)
+		_ = Extract(&b, dir, Attributes(keep)%(Exact+1))
 		if _, err := os.Lstat(outside + "/new"); state() != before || err == nil {
 			t.Error("the archive changed files outside its directory")
 		}

@@ -102,7 +102,7 @@ func leavesWorkDir(path string) bool {
 		resolved, err = filepath.EvalSymlinks(parent)
 	}
 	dir, _ := os.Getwd()
-	return err == nil && dir != "/" && !filetree.Within(resolved, dir)
+	return err == nil && !filetree.Within(resolved, dir)
 }
 
 // Write archives a file or a directory. It follows a symbolic link at the path itself.
@@ -151,7 +151,7 @@ func seed(from io.Reader, dir string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// idle ends by itself, so that a client that was killed does not keep a volume from its app.
+// idle returns a minute after the last copy, so that the job of a killed client releases its volume.
 func idle(ctx context.Context) {
 	for used := time.Now(); time.Since(used) < time.Minute && backoff.Sleep(ctx, time.Second) == nil; {
 		if processes, _ := filepath.Glob("/proc/[0-9]*"); len(processes) > 1 {
