@@ -22,10 +22,10 @@ const (
 	ComposeBindLabel = "compose.bind"
 )
 
-// These values say what a bind-mounted directory held when it was last applied.
+// These values of ComposeBindLabel describe the local files at the last apply.
 const (
 	BindEmpty = "empty"
-	// BindConfigs is for small text files, which are mounted over the volume.
+	// BindConfigs is for small text files, which are stored as secrets and copied into the volume whenever they change.
 	BindConfigs = "configs"
 	// BindData is for other files, which are copied into the volume once.
 	BindData = "data"
@@ -105,7 +105,7 @@ func (p *State) checkComposeStorage(d *Document) error {
 }
 
 // settleBind keeps a bind mount's volume from switching to or from BindData. The switch would not copy the data, or
-// would cover it with outdated files. The local directory of a copy may be emptied, and the document then gets the old label.
+// would replace it with outdated files. The local directory of a copy may be emptied, and the document then gets the old label.
 func (p *State) settleBind(d *Document) error {
 	had, labels := p.meta[d.Object].GetLabels(), d.Request.GetMeta().GetLabels()
 	switch was, is := had[ComposeBindLabel], labels[ComposeBindLabel]; {
@@ -113,7 +113,7 @@ func (p *State) settleBind(d *Document) error {
 	case was == BindData && is == BindEmpty:
 		labels[ComposeBindLabel] = BindData
 	case was == BindData && is == BindConfigs:
-		return errors.New("it is a copy of its local directory, whose remaining files would hide newer ones: remove those files")
+		return errors.New("it is a copy of its local directory, whose remaining files would replace newer ones: remove those files")
 	case was != BindData && is == BindData:
 		return errors.New("its local directory now has binary, large or many files, which are copied only to a new volume: " +
 			"remove those files, or rename the directory to start with a new volume")

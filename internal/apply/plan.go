@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -30,6 +31,8 @@ type Step struct {
 	interim uint32
 	// conflict is the error for which dryRun has postponed the step, or nil.
 	conflict error
+	// warnings are those of the step's dry run.
+	warnings []string
 }
 
 func (s Step) String() string {
@@ -130,7 +133,7 @@ func (p *State) checkReferences(d *Document, desired []*Document) error {
 			(has(catalog.KindShare, r.Name) || has(catalog.KindApp, r.Name) ||
 				has(catalog.KindApp, instanceSuffix.ReplaceAllString(r.Name, ""))):
 		case r.Kind == appImage && r.Name != "": // it may be in a registry, or in a file that the client imports
-		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && strings.Contains(r.Name, "://"): // it will be downloaded
+		case d.Kind == catalog.KindMachine && r.Kind == catalog.KindImage && fetch.IsRemote(r.Name): // it will be downloaded
 		case r.Kind == appImage, r.Kind == catalog.KindImage && image.IsLocalFile(r.Name):
 			found.add(fmt.Errorf("%s: %s: %s: %q is a file: import it first, and use the image's name", d.Where, d, r.Field, r.Name))
 		case r.Kind == catalog.KindSecret:

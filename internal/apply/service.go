@@ -172,7 +172,7 @@ func keyOf(r *argonv1.ResourceRef) resource.Object { return object(r.GetKind(), 
 func (p *State) describe(s Step) *argonv1.ApplyStep {
 	out := &argonv1.ApplyStep{
 		Resource: s.ref(), Location: s.Where, Summary: s.String(), Revision: s.revision,
-		Deferred: s.deferred(), Image: p.imageOf(s), PreviousVolumes: s.volumesBefore,
+		Deferred: s.deferred(), Image: p.imageOf(s), PreviousVolumes: s.volumesBefore, Warnings: s.warnings,
 	}
 	for _, c := range s.changes {
 		out.Changes = append(out.Changes, &argonv1.FieldChange{Field: c.Field, Current: c.From, Desired: c.To})

@@ -63,8 +63,9 @@ func (c Service) dryRun(ctx context.Context, st *catalog.State, now *State, step
 			exact = false
 			continue
 		}
-		switch next, err := c.Resources.Preview(ctx, st, s.mutation()); {
+		switch next, warnings, err := c.Resources.Preview(ctx, st, s.mutation()); {
 		case err == nil:
+			steps[i].warnings = warnings
 			st, exact = next, exact && s.Kind != catalog.KindStore // A store takes time to become usable.
 		case s.conflict == nil && resource.DetailOf(err).GetReason() == resource.ReasonInUse:
 			steps[i].conflict = err

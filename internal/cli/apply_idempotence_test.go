@@ -50,6 +50,7 @@ var baseDocuments = map[string][]string{
 		`spec: {instances: 3, template: {container: {imageId: app}}}`,
 		`spec: {job: {schedule: "0 3 * * *"}, template: {container: {imageId: app}}}`,
 		`spec: {template: {container: {bus: true}}}`,
+		`spec: {volumes: [{name: copies, path: /run/secrets}], template: {container: {imageId: app}}}`,
 	},
 	"backup-target": {`{spec: {recoveryKey: ` + sampleKey + `, url: ` + sampleRepository + `}}`},
 	"backup-policy": {`spec: {target: nas, schedule: "0 2 * * *"}`},

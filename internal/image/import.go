@@ -2,6 +2,7 @@ package image
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -30,6 +31,8 @@ type Request struct {
 	Format Format
 	// SHA256 is the expected hex digest of the file as supplied. If empty, it is not checked.
 	SHA256 string
+	// ChecksumsURL, if set, is the https URL of a list of checksums, one of which must be that of URL's file.
+	ChecksumsURL string
 	// Size is the length of Data in bytes, or 0 if unknown.
 	Size int64
 	// Name is the executable's name inside the image, if Data is an executable.
@@ -302,15 +305,25 @@ type incoming struct {
 	phase string // as in Progress
 	total int64  // bytes; 0 if unknown
 	sum   hash.Hash
-	close func()
+	// published is nil unless the request has a ChecksumsURL.
+	published *publishedSum
+	close     func()
 }
 
 // openInput opens the input of an import and checks that there is enough free space.
 func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress)) (*incoming, error) {
 	in := &incoming{phase: "receiving", total: r.Size, sum: sha256.New(), close: func() {}}
-	from := r.Data
+	from, sums := r.Data, io.Writer(in.sum)
+	if r.ChecksumsURL != "" {
+		published, err := s.fetchChecksum(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		in.published, sums = published, io.MultiWriter(in.sum, published)
+	}
 	if r.URL != "" {
-		body, n, err := s.download(ctx, r.URL, r.SHA256 != "")
+		// The mirrors of some distributions use plain http.
+		body, n, err := s.download(ctx, r.URL, r.SHA256 != "" || in.published != nil)
 		if err != nil {
 			return nil, err
 		}
@@ -320,7 +333,7 @@ func (s *Store) openInput(ctx context.Context, r Request, progress func(Progress
 		in.close()
 		return nil, err
 	}
-	in.source = &source{r: io.TeeReader(from, in.sum), read: func(done int64) { progress(Progress{in.phase, done, in.total}) }}
+	in.source = &source{r: io.TeeReader(from, sums), read: func(done int64) { progress(Progress{in.phase, done, in.total}) }}
 	return in, nil
 }
 
@@ -334,6 +347,9 @@ func (in *incoming) check(want string) error {
 	}
 	if got := hex.EncodeToString(in.sum.Sum(nil)); want != "" && !strings.EqualFold(got, want) {
 		return fmt.Errorf("image %w: SHA-256 is %s, expected %s", ErrChecksum, got, strings.ToLower(want))
+	}
+	if p := in.published; p != nil && !bytes.Equal(p.Sum(nil), p.want) {
+		return fmt.Errorf("image %w: it differs from the published checksum: try again, because a mirror may be out of date", ErrChecksum)
 	}
 	return nil
 }

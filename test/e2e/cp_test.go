@@ -60,6 +60,33 @@ func TestCopyFiles(t *testing.T) {
 	c.inWeb("cmp /data/sub/db /data/second", "")
 }
 
+// TestComposeWritableBinds changes the files of a bind-mounted directory and a bind-mounted file on both sides.
+func TestComposeWritableBinds(t *testing.T) {
+	t.Parallel()
+	c := startWithSeededImage(t)
+	inService := func(script, want string) {
+		t.Helper()
+		c.check(true, want, "app", "exec", "shop-web", "--", "sh", "-ec", script)
+	}
+	c.locally("mkdir -p config/sub; echo one | tee config/a config/sub/b config/gone single")
+	c.write("compose.yaml", `{name: shop, x-argon: {volume_size: 64MiB}, services: {web: {image: saved, user: '5',
+		volumes: ['./config:/etc/app', './single:/etc/single']}}}`)
+	c.prints("apply -f . --dry-run", "VOLUME .* is stored in volume")
+	c.prints("apply -f .", "")
+	inService("cd /etc/app; sed -i s/one/mine/ a; echo mine >>/etc/single; echo mine >sub/new; cat /proc/1/oom_score_adj", "^1000\n")
+	c.prints("apply -f .", "nothing to change")
+
+	c.locally("echo two >config/sub/b; rm config/gone")
+	c.prints("apply -f .", "")
+	inService("cd /etc/app; echo $(ls; cat a sub/b sub/new /etc/single)", "^a sub mine two mine one mine\n")
+
+	c.prints("delete -f . --volumes --yes", "shop-web-files-1.*replaces a bind mount")
+	c.locally("echo two >config/a")
+	c.prints("apply -f .", "")
+	inService("cd /etc/app; echo $(cat a .argon-copies/a.* /etc/single)", "^two mine one mine\n")
+	c.prints("app logs shop-web", "a has changed at its source")
+}
+
 // TestComposeKeepsData follows the files in a bind mount and in an image's VOLUME through the life of a project.
 func TestComposeKeepsData(t *testing.T) {
 	t.Parallel()
@@ -85,7 +112,7 @@ func TestComposeKeepsData(t *testing.T) {
 	c.locally("rm -r data/*")
 	c.prints("apply -f .", "nothing to change")
 	c.write("data/stale.conf", "text")
-	c.refuses("apply -f .", "would hide newer ones")
+	c.refuses("apply -f .", "would replace newer ones")
 	c.write("compose.yaml", "{name: shop, services: {db: {image: saved, deploy: {update_config: {order: start-first}}}}}")
 	c.refuses("apply -f .", "cannot use the update order start-first")
 }

@@ -169,8 +169,10 @@ type ApplyStep struct {
 	Image *StepImage `protobuf:"bytes,7,opt,name=image,proto3" json:"image,omitempty"`
 	// The volumes of an app before the update, for clients that wait for resizes.
 	PreviousVolumes []*AppVolume `protobuf:"bytes,8,rep,name=previous_volumes,json=previousVolumes,proto3" json:"previous_volumes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The warnings that the step will cause, except those about an image that has yet to be pulled.
+	Warnings      []string `protobuf:"bytes,9,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplyStep) Reset() {
@@ -255,6 +257,13 @@ func (x *ApplyStep) GetImage() *StepImage {
 func (x *ApplyStep) GetPreviousVolumes() []*AppVolume {
 	if x != nil {
 		return x.PreviousVolumes
+	}
+	return nil
+}
+
+func (x *ApplyStep) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -1395,7 +1404,7 @@ const file_argon_v1_apply_service_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x0e2\x14.argon.v1.PullPolicyR\x05value:\x028\x01\"5\n" +
 	"\vResourceRef\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xc8\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xe4\x02\n" +
 	"\tApplyStep\x121\n" +
 	"\bresource\x18\x01 \x01(\v2\x15.argon.v1.ResourceRefR\bresource\x12\x1a\n" +
 	"\blocation\x18\x02 \x01(\tR\blocation\x12\x18\n" +
@@ -1404,7 +1413,8 @@ const file_argon_v1_apply_service_proto_rawDesc = "" +
 	"\brevision\x18\x05 \x01(\x03R\brevision\x12\x1a\n" +
 	"\bdeferred\x18\x06 \x01(\bR\bdeferred\x12)\n" +
 	"\x05image\x18\a \x01(\v2\x13.argon.v1.StepImageR\x05image\x12>\n" +
-	"\x10previous_volumes\x18\b \x03(\v2\x13.argon.v1.AppVolumeR\x0fpreviousVolumes\"W\n" +
+	"\x10previous_volumes\x18\b \x03(\v2\x13.argon.v1.AppVolumeR\x0fpreviousVolumes\x12\x1a\n" +
+	"\bwarnings\x18\t \x03(\tR\bwarnings\"W\n" +
 	"\vFieldChange\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\tR\acurrent\x12\x18\n" +

@@ -863,7 +863,9 @@ type Settings struct {
 	// The CA certificates that verify a private ACME server. If empty, the system roots are used.
 	AcmeCaPem string `protobuf:"bytes,76,opt,name=acme_ca_pem,json=acmeCaPem,proto3" json:"acme_ca_pem,omitempty"`
 	// The port on which HTTP-01 challenges are answered. 0 means 80.
-	AcmeHttpPort  uint32 `protobuf:"varint,77,opt,name=acme_http_port,json=acmeHttpPort,proto3" json:"acme_http_port,omitempty"`
+	AcmeHttpPort uint32 `protobuf:"varint,77,opt,name=acme_http_port,json=acmeHttpPort,proto3" json:"acme_http_port,omitempty"`
+	// The disk images that can be imported by a name such as "debian:13". Empty means Argon's own list.
+	CloudImages   []*CloudImage `protobuf:"bytes,79,rep,name=cloud_images,json=cloudImages,proto3" json:"cloud_images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1052,6 +1054,85 @@ func (x *Settings) GetAcmeHttpPort() uint32 {
 	return 0
 }
 
+func (x *Settings) GetCloudImages() []*CloudImage {
+	if x != nil {
+		return x.CloudImages
+	}
+	return nil
+}
+
+// CloudImage is a disk image that a distribution publishes.
+type CloudImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// DISTRIBUTION:RELEASE.
+	Name         string       `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Architecture Architecture `protobuf:"varint,2,opt,name=architecture,proto3,enum=argon.v1.Architecture" json:"architecture,omitempty"`
+	// The https URL of the image.
+	Url string `protobuf:"bytes,3,opt,name=url,proto3" json:"url,omitempty"`
+	// The https URL of a file with the image's SHA-256 or SHA-512 checksum, in a format of sha256sum(1).
+	ChecksumsUrl  string `protobuf:"bytes,4,opt,name=checksums_url,json=checksumsUrl,proto3" json:"checksums_url,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloudImage) Reset() {
+	*x = CloudImage{}
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloudImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloudImage) ProtoMessage() {}
+
+func (x *CloudImage) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloudImage.ProtoReflect.Descriptor instead.
+func (*CloudImage) Descriptor() ([]byte, []int) {
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *CloudImage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CloudImage) GetArchitecture() Architecture {
+	if x != nil {
+		return x.Architecture
+	}
+	return Architecture_ARCHITECTURE_UNSPECIFIED
+}
+
+func (x *CloudImage) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *CloudImage) GetChecksumsUrl() string {
+	if x != nil {
+		return x.ChecksumsUrl
+	}
+	return ""
+}
+
 type Token struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The public part of the token; also its name.
@@ -1076,7 +1157,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1169,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[7]
+	mi := &file_argon_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1182,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Token) GetId() string {
@@ -1200,7 +1281,7 @@ type ClientCertificate struct {
 
 func (x *ClientCertificate) Reset() {
 	*x = ClientCertificate{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1293,7 @@ func (x *ClientCertificate) String() string {
 func (*ClientCertificate) ProtoMessage() {}
 
 func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[8]
+	mi := &file_argon_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1306,7 @@ func (x *ClientCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientCertificate.ProtoReflect.Descriptor instead.
 func (*ClientCertificate) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ClientCertificate) GetSerial() string {
@@ -1334,7 +1415,7 @@ type IdentityProvider struct {
 
 func (x *IdentityProvider) Reset() {
 	*x = IdentityProvider{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1427,7 @@ func (x *IdentityProvider) String() string {
 func (*IdentityProvider) ProtoMessage() {}
 
 func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[9]
+	mi := &file_argon_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1440,7 @@ func (x *IdentityProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentityProvider.ProtoReflect.Descriptor instead.
 func (*IdentityProvider) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *IdentityProvider) GetIssuer() string {
@@ -1424,7 +1505,7 @@ type ConsoleStatus struct {
 
 func (x *ConsoleStatus) Reset() {
 	*x = ConsoleStatus{}
-	mi := &file_argon_v1_cluster_proto_msgTypes[10]
+	mi := &file_argon_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1517,7 @@ func (x *ConsoleStatus) String() string {
 func (*ConsoleStatus) ProtoMessage() {}
 
 func (x *ConsoleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_cluster_proto_msgTypes[10]
+	mi := &file_argon_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1530,7 @@ func (x *ConsoleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleStatus.ProtoReflect.Descriptor instead.
 func (*ConsoleStatus) Descriptor() ([]byte, []int) {
-	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ConsoleStatus) GetServerId() string {
@@ -1561,7 +1642,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\rAppEtcdMember\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x1b\n" +
 	"\tmember_id\x18\x02 \x01(\x04R\bmemberId\x12\x18\n" +
-	"\alearner\x18\x03 \x01(\bR\alearner\"\xcf\a\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\"\x88\b\n" +
 	"\bSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12>\n" +
 	"\rreplica_grace\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\freplicaGrace\x12:\n" +
@@ -1588,7 +1669,14 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"acme_email\x18K \x01(\tR\tacmeEmail\x12\x1e\n" +
 	"\vacme_ca_pem\x18L \x01(\tR\tacmeCaPem\x12$\n" +
-	"\x0eacme_http_port\x18M \x01(\rR\facmeHttpPort\"\xba\x02\n" +
+	"\x0eacme_http_port\x18M \x01(\rR\facmeHttpPort\x127\n" +
+	"\fcloud_images\x18O \x03(\v2\x14.argon.v1.CloudImageR\vcloudImages\"\x93\x01\n" +
+	"\n" +
+	"CloudImage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12:\n" +
+	"\farchitecture\x18\x02 \x01(\x0e2\x16.argon.v1.ArchitectureR\farchitecture\x12\x10\n" +
+	"\x03url\x18\x03 \x01(\tR\x03url\x12#\n" +
+	"\rchecksums_url\x18\x04 \x01(\tR\fchecksumsUrl\"\xba\x02\n" +
 	"\x05Token\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\vsecret_hash\x18\x02 \x01(\fB\x03\x80\x01\x01R\n" +
@@ -1658,7 +1746,7 @@ func file_argon_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_argon_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_argon_v1_cluster_proto_goTypes = []any{
 	(ShutdownPhase)(0),            // 0: argon.v1.ShutdownPhase
 	(Balance)(0),                  // 1: argon.v1.Balance
@@ -1670,56 +1758,60 @@ var file_argon_v1_cluster_proto_goTypes = []any{
 	(*AppEtcd)(nil),               // 7: argon.v1.AppEtcd
 	(*AppEtcdMember)(nil),         // 8: argon.v1.AppEtcdMember
 	(*Settings)(nil),              // 9: argon.v1.Settings
-	(*Token)(nil),                 // 10: argon.v1.Token
-	(*ClientCertificate)(nil),     // 11: argon.v1.ClientCertificate
-	(*IdentityProvider)(nil),      // 12: argon.v1.IdentityProvider
-	(*ConsoleStatus)(nil),         // 13: argon.v1.ConsoleStatus
-	nil,                           // 14: argon.v1.ClusterShutdown.StartOrdersEntry
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*SecretValue)(nil),           // 16: argon.v1.SecretValue
-	(Priority)(0),                 // 17: argon.v1.Priority
-	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
-	(CpuLevel)(0),                 // 19: argon.v1.CpuLevel
-	(Role)(0),                     // 20: argon.v1.Role
+	(*CloudImage)(nil),            // 10: argon.v1.CloudImage
+	(*Token)(nil),                 // 11: argon.v1.Token
+	(*ClientCertificate)(nil),     // 12: argon.v1.ClientCertificate
+	(*IdentityProvider)(nil),      // 13: argon.v1.IdentityProvider
+	(*ConsoleStatus)(nil),         // 14: argon.v1.ConsoleStatus
+	nil,                           // 15: argon.v1.ClusterShutdown.StartOrdersEntry
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*SecretValue)(nil),           // 17: argon.v1.SecretValue
+	(Priority)(0),                 // 18: argon.v1.Priority
+	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(CpuLevel)(0),                 // 20: argon.v1.CpuLevel
+	(Architecture)(0),             // 21: argon.v1.Architecture
+	(Role)(0),                     // 22: argon.v1.Role
 }
 var file_argon_v1_cluster_proto_depIdxs = []int32{
-	15, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
+	16, // 0: argon.v1.Cluster.created:type_name -> google.protobuf.Timestamp
 	9,  // 1: argon.v1.Cluster.settings:type_name -> argon.v1.Settings
-	15, // 2: argon.v1.Cluster.recovered:type_name -> google.protobuf.Timestamp
+	16, // 2: argon.v1.Cluster.recovered:type_name -> google.protobuf.Timestamp
 	7,  // 3: argon.v1.Cluster.app_etcd:type_name -> argon.v1.AppEtcd
-	16, // 4: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
-	15, // 5: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
+	17, // 4: argon.v1.Cluster.apps_ca:type_name -> argon.v1.SecretValue
+	16, // 5: argon.v1.Cluster.rebalance_requested:type_name -> google.protobuf.Timestamp
 	5,  // 6: argon.v1.Cluster.shutdown:type_name -> argon.v1.ClusterShutdown
 	6,  // 7: argon.v1.Cluster.ca_rotation:type_name -> argon.v1.CaRotation
-	15, // 8: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
-	12, // 9: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
-	13, // 10: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
+	16, // 8: argon.v1.Cluster.ha_paused:type_name -> google.protobuf.Timestamp
+	13, // 9: argon.v1.Cluster.identity_provider:type_name -> argon.v1.IdentityProvider
+	14, // 10: argon.v1.Cluster.console:type_name -> argon.v1.ConsoleStatus
 	4,  // 11: argon.v1.Cluster.faults:type_name -> argon.v1.Fault
-	15, // 12: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
+	16, // 12: argon.v1.ClusterShutdown.since:type_name -> google.protobuf.Timestamp
 	0,  // 13: argon.v1.ClusterShutdown.phase:type_name -> argon.v1.ShutdownPhase
-	17, // 14: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
-	14, // 15: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
-	15, // 16: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
+	18, // 14: argon.v1.ClusterShutdown.priority:type_name -> argon.v1.Priority
+	15, // 15: argon.v1.ClusterShutdown.start_orders:type_name -> argon.v1.ClusterShutdown.StartOrdersEntry
+	16, // 16: argon.v1.CaRotation.started:type_name -> google.protobuf.Timestamp
 	8,  // 17: argon.v1.AppEtcd.members:type_name -> argon.v1.AppEtcdMember
-	18, // 18: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
-	18, // 19: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
-	18, // 20: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
-	18, // 21: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
+	19, // 18: argon.v1.Settings.lease:type_name -> google.protobuf.Duration
+	19, // 19: argon.v1.Settings.replica_grace:type_name -> google.protobuf.Duration
+	19, // 20: argon.v1.Settings.voter_grace:type_name -> google.protobuf.Duration
+	19, // 21: argon.v1.Settings.scrub_interval:type_name -> google.protobuf.Duration
 	1,  // 22: argon.v1.Settings.balance:type_name -> argon.v1.Balance
-	19, // 23: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
-	15, // 24: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
-	15, // 25: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	20, // 26: argon.v1.Token.roles:type_name -> argon.v1.Role
-	15, // 27: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
-	15, // 28: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
-	15, // 29: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
-	2,  // 30: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
-	15, // 31: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	20, // 23: argon.v1.Settings.cpu_level:type_name -> argon.v1.CpuLevel
+	10, // 24: argon.v1.Settings.cloud_images:type_name -> argon.v1.CloudImage
+	21, // 25: argon.v1.CloudImage.architecture:type_name -> argon.v1.Architecture
+	16, // 26: argon.v1.Token.created:type_name -> google.protobuf.Timestamp
+	16, // 27: argon.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	22, // 28: argon.v1.Token.roles:type_name -> argon.v1.Role
+	16, // 29: argon.v1.ClientCertificate.created:type_name -> google.protobuf.Timestamp
+	16, // 30: argon.v1.ClientCertificate.expires:type_name -> google.protobuf.Timestamp
+	16, // 31: argon.v1.ClientCertificate.revoked:type_name -> google.protobuf.Timestamp
+	2,  // 32: argon.v1.ConsoleStatus.certificate_source:type_name -> argon.v1.CertificateSource
+	16, // 33: argon.v1.ConsoleStatus.certificate_expires:type_name -> google.protobuf.Timestamp
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_cluster_proto_init() }
@@ -1736,7 +1828,7 @@ func file_argon_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_cluster_proto_rawDesc), len(file_argon_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

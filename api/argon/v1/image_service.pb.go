@@ -414,7 +414,8 @@ type ImportImageRequest_Header struct {
 	// The SHA-256 of the source file, in hex. If empty, it is not checked.
 	Sha256 string `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	// A URL for the server to download: https, or http with a checksum. For a container image, also
-	// oci://REFERENCE for a registry, or image://NAME for an image in the cluster.
+	// oci://REFERENCE for a registry, or image://NAME for an image in the cluster. For a disk image, also
+	// the name of a CloudImage.
 	Url string `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
 	// The number of bytes that follow, or 0 if unknown.
 	SizeBytes uint64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`

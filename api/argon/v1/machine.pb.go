@@ -2995,9 +2995,12 @@ type Container struct {
 	// Additional search domains for /etc/resolv.conf.
 	DnsSearch []string `protobuf:"bytes,75,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
 	// Options for /etc/resolv.conf, such as "ndots:2".
-	DnsOptions    []string `protobuf:"bytes,76,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DnsOptions []string `protobuf:"bytes,76,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
+	// The memory that a server reserves for an instance. 0 means its whole memory limit. If the server runs out of memory,
+	// the kernel first kills the processes of instances that reserve less than their limit. Quotas count the limit.
+	MemoryReservationBytes uint64 `protobuf:"varint,77,opt,name=memory_reservation_bytes,json=memoryReservationBytes,proto3" json:"memory_reservation_bytes,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -3280,6 +3283,13 @@ func (x *Container) GetDnsOptions() []string {
 		return x.DnsOptions
 	}
 	return nil
+}
+
+func (x *Container) GetMemoryReservationBytes() uint64 {
+	if x != nil {
+		return x.MemoryReservationBytes
+	}
+	return 0
 }
 
 // TmpfsMount is a file system in memory. Its content counts towards the container's memory limit.
@@ -3577,7 +3587,10 @@ type SecretRef struct {
 	Uid *uint32 `protobuf:"varint,10,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
 	Gid *uint32 `protobuf:"varint,11,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	// The permissions of the file in octal. The default is "0444", as in Docker.
-	Mode          string `protobuf:"bytes,12,opt,name=mode,proto3" json:"mode,omitempty"`
+	Mode string `protobuf:"bytes,12,opt,name=mode,proto3" json:"mode,omitempty"`
+	// Copy the file into the volume or the share around its path, where the app can change it. The copy is replaced only
+	// when the secret's value changes. If a volume's sub_path is mounted at this very path, that sub_path is the copy.
+	Writable      bool `protobuf:"varint,13,opt,name=writable,proto3" json:"writable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3659,6 +3672,13 @@ func (x *SecretRef) GetMode() string {
 		return x.Mode
 	}
 	return ""
+}
+
+func (x *SecretRef) GetWritable() bool {
+	if x != nil {
+		return x.Writable
+	}
+	return false
 }
 
 type Mount struct {
@@ -5450,7 +5470,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xcc\f\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\x95\r\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5498,7 +5518,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"dns_search\x18K \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\tdnsSearch\x12*\n" +
 	"\vdns_options\x18L \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\n" +
-	"dnsOptions\x1a:\n" +
+	"dnsOptions\x12G\n" +
+	"\x18memory_reservation_bytes\x18M \x01(\x04B\r\xbaH\n" +
+	"\xd8\x01\x012\x05(\x80\x80\x80\x02R\x16memoryReservationBytes\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +
@@ -5523,7 +5545,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\"9\n" +
 	"\tHostEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xe5\x01\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\x81\x02\n" +
 	"\tSecretRef\x12$\n" +
 	"\x04name\x18\x01 \x01(\tB\x10\x9a\xb5\x18\b\n" +
 	"\x06secret\x80\xb6\x18\x01R\x04name\x12 \n" +
@@ -5534,7 +5556,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x03uid\x18\n" +
 	" \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
 	"\x03gid\x18\v \x01(\rH\x01R\x03gid\x88\x01\x01\x12\x12\n" +
-	"\x04mode\x18\f \x01(\tR\x04modeB\x06\n" +
+	"\x04mode\x18\f \x01(\tR\x04mode\x12\x1a\n" +
+	"\bwritable\x18\r \x01(\bR\bwritableB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gid\"\xc6\x01\n" +
 	"\x05Mount\x12\x12\n" +

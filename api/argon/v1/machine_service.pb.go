@@ -2343,6 +2343,7 @@ type CreateMachineFromUrlRequest struct {
 	Machine *Machine `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
 	// An https URL, subject to the cluster's import policy. The image is named after the last path
 	// element. An http URL is accepted only if ImportImage has already imported it with a checksum.
+	// The name of a CloudImage is accepted too.
 	Url           string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

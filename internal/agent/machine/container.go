@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
 // containerOf returns the container spec of an app instance, or nil for a virtual machine.
@@ -28,6 +29,7 @@ func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container 
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
 	is.Health = healthOf(st, m)
+	is.Options.Burstable = placement.NeedOf(m).MemoryBytes < m.GetSpec().GetMemoryBytes()
 	for disk, at := range c.GetMounts() {
 		if at.VolumeIndex != nil {
 			disk = int(at.GetVolumeIndex())

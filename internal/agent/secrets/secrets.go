@@ -212,7 +212,9 @@ func (m *Manager) Resolve(ctx context.Context, of *catalogv1.Machine) (f Resolve
 			if err != nil {
 				return f, fmt.Errorf("secret %s: %w", use.GetName(), err)
 			}
-			f.Files = append(f.Files, container.File{Target: use.GetPath(), Data: value, Mode: mode, UID: use.Uid, GID: use.Gid})
+			f.Files = append(f.Files, container.File{
+				Target: use.GetPath(), Data: value, Mode: mode, UID: use.Uid, GID: use.Gid, Writable: use.GetWritable(),
+			})
 		case bytes.IndexByte(value, 0) >= 0:
 			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: mount it as a file", use.GetName())
 		default:

@@ -46,8 +46,8 @@ type Spec struct {
 	ReadOnly bool    `json:"read_only,omitempty"`
 	Mounts   []Mount `json:"mounts,omitempty"`
 	// Files are injected in addition to the image's files, for example as configuration. Neither
-	// Files nor Env is ever written to disk. If there is no /etc/hosts, a default one defines
-	// localhost.
+	// Files nor Env is written to disk, except for writable files. If there is no /etc/hosts, a default
+	// one defines localhost.
 	Files []File `json:"files,omitempty"`
 	// Relays forward TCP ports to unix sockets, for programs that cannot use unix sockets directly.
 	Relays []Relay `json:"relays,omitempty"`
@@ -113,7 +113,7 @@ type Mount struct {
 	NoCopy bool `json:"no_copy,omitempty"`
 	// SubPath is the directory of the volume to mount. Empty means its root.
 	SubPath string `json:"sub_path,omitempty"`
-	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or lies in another mount.
+	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or is inside another mount.
 	Optional bool `json:"optional,omitempty"`
 }
 
@@ -130,6 +130,9 @@ type File struct {
 	// System marks a generated file such as /etc/hosts, which yields to any other file or mount at
 	// its target. Only such a file is writable, unless the root file system is read-only.
 	System bool `json:"system,omitempty"`
+	// Writable stores the file in the volume or the share that contains Target, as filetree.Install does. If a volume is
+	// mounted at Target itself, the file is that mount's SubPath.
+	Writable bool `json:"writable,omitempty"`
 }
 
 // Relay forwards a TCP port on a container's 127.0.0.1 to a unix socket on the host.
@@ -184,7 +187,7 @@ func (s *Spec) check() error {
 		switch target := filepath.Clean(f.Target); {
 		case !filepath.IsAbs(f.Target) || target == "/":
 			return fmt.Errorf("invalid file path %q", f.Target)
-		case seen[target]:
+		case seen[target] && !f.Writable:
 			return fmt.Errorf("file %s conflicts with another file or mount", target)
 		default:
 			seen[target] = true

@@ -15,7 +15,6 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
@@ -25,13 +24,17 @@ import (
 )
 
 // This file translates bind mounts. An instance can run on any server, so it never sees a local path.
-// The files at the path become configs, and a directory that a service may write to becomes a volume.
+// The files at the path become configs. If a service may write to them, they are copied into a volume.
 
 // maxBindFiles limits the number of files in a bind-mounted directory.
 const maxBindFiles = 64
 
 // hostPaths are the directories that describe or control a host, and that a copy cannot replace.
 var hostPaths = []string{"/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys", "/usr/lib/modules", "/var/lib/docker", "/var/run"}
+
+// dockerAPIReplacements names the features that replace the usual clients of the Docker socket.
+const dockerAPIReplacements = "manage apps in the web console, update images with `argon apply`, " +
+	"read logs with `argon app logs`, schedule commands with cron jobs, and reach other services by their DNS names"
 
 var errTooLarge = fmt.Errorf("exceeds the limits for configs (%d files of %s each)", maxBindFiles, humanize.IBytes(secrets.MaxSecret))
 
@@ -44,10 +47,28 @@ type Seed struct {
 // localFile is a file at or below the source of a bind mount.
 type localFile struct {
 	// name is relative to the source. It is "." if the source is this file.
-	name       string
-	content    []byte
-	executable bool
+	name    string
+	content []byte
+	mode    fs.FileMode
 }
+
+// configMode returns the mode of the file in a container, or "" for the default. A writable copy of a private file stays
+// private, because programs such as Traefik check that.
+func (f localFile) configMode(writable bool) string {
+	switch {
+	case writable && f.isExecutable():
+		return "0755"
+	case writable && f.mode&0o077 == 0:
+		return "0600"
+	case writable:
+		return "0644"
+	case f.isExecutable():
+		return executableMode
+	}
+	return ""
+}
+
+func (f localFile) isExecutable() bool { return f.mode&0o100 != 0 }
 
 func (f localFile) isBinary() bool { return !utf8.Valid(f.content) || slices.Contains(f.content, 0) }
 
@@ -57,8 +78,12 @@ func (c *converter) mountLocalPath(mounts []mount) {
 	key, name := m.key(), c.bindName(m)
 	inProject := filetree.Within(m.Source, c.project.WorkingDir)
 	onHost := slices.ContainsFunc(hostPaths, func(dir string) bool { return filetree.Within(m.Source, dir) })
+	if base := filepath.Base(m.Source); base == "docker.sock" || base == "podman.sock" {
+		c.fail(key, "%s cannot be mounted, because there is no Docker API: %s", name, dockerAPIReplacements)
+		return
+	}
 	if !inProject && (m.Source == "/" || onHost) {
-		c.fail(key, "%s belongs to the host and cannot be mounted: containers have no access to their server or to a Docker API", name)
+		c.fail(key, "%s belongs to the host and cannot be mounted: containers have no access to their server", name)
 		return
 	}
 	writable := slices.ContainsFunc(mounts, func(m mount) bool { return !m.ReadOnly })
@@ -84,11 +109,31 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		if len(files) > 0 {
 			c.warnIfOutside(key, m.Source)
 		}
-		c.mountFiles(name, files, mounts)
-		if len(files) == 0 || files[0].name != "." {
-			c.mountDirectory(name, writable, len(files), mounts)
-		} else if writable {
-			c.warn(key, "%s is mounted as a read-only copy, so writes to it will fail", name)
+		if len(files) == 1 && files[0].name == "." {
+			c.mountFile(name, files[0], mounts)
+		} else {
+			c.mountDirectory(name, writable, files, mounts)
+		}
+	}
+}
+
+// filesVolumeSize is the size of the volume that holds the writable files of an instance.
+const filesVolumeSize = 1 << 30
+
+// mountFile translates the bind mounts of a file. An absolute path usually names a file of the host, such as
+// /etc/localtime, which no service changes.
+func (c *converter) mountFile(name string, f localFile, mounts []mount) {
+	for _, m := range mounts {
+		writable := !m.ReadOnly && m.isRelative()
+		c.mountConfig(name, f, m, writable)
+		if writable {
+			st := storage{origin: m.service.key("volumes"), name: resourceName(c.project.Name, m.service.Name, "files")}
+			st.Size, st.labels = filesVolumeSize, types.Labels{apply.ComposeBindLabel: apply.BindConfigs}
+			m.Volume = &types.ServiceVolumeVolume{Subpath: hashedName(path.Base(name), name+" "+m.Target)}
+			c.mountPerInstance(st, m)
+			c.warn(m.key(), "%s is copied to a volume of each instance: add :ro if the service only reads it", name)
+		} else if !m.ReadOnly {
+			c.warn(m.key(), "%s is mounted as a read-only copy, so writes to it will fail", name)
 		}
 	}
 }
@@ -103,20 +148,26 @@ func (c *converter) warnIfOutside(key, source string) {
 
 // mountDirectory provides the directory that holds the configs of a bind mount. A writable directory
 // is a volume whether or not it has local files, so that a new local file never detaches the data.
-func (c *converter) mountDirectory(name string, writable bool, files int, mounts []mount) {
+func (c *converter) mountDirectory(name string, writable bool, files []localFile, mounts []mount) {
+	for _, m := range mounts {
+		for _, f := range files {
+			c.mountConfig(name, f, m, !m.ReadOnly)
+		}
+		if writable && m.ReadOnly && len(files) > 0 {
+			c.warn(m.key(), "the files of %s are mounted as read-only copies, which do not show another service's changes", name)
+		}
+	}
 	if !writable {
 		for _, m := range mounts { // As in Docker, the directory hides the image's files.
 			m.service.container.Tmpfs = append(m.service.container.Tmpfs, &argonv1.TmpfsMount{Path: m.Target, Mode: "0755", ReadOnly: true})
 		}
 		return
 	}
-	if files == 0 {
-		c.warn(mounts[0].key(), "%s is replaced by the %s", name, c.replaceBind(name, apply.BindEmpty, mounts))
-		return
+	content := apply.BindConfigs
+	if len(files) == 0 {
+		content = apply.BindEmpty
 	}
-	c.warn(mounts[0].key(), "%s is replaced by the %s, with read-only copies of %s to which writes will fail: "+
-		"add :ro if the service only reads them",
-		name, c.replaceBind(name, apply.BindConfigs, mounts), english.Plural(files, "local file", ""))
+	c.warn(mounts[0].key(), "%s is replaced by the %s", name, c.replaceBind(name, content, mounts))
 }
 
 // mountData replaces a directory of data with a volume or a share that starts as its copy.
@@ -139,22 +190,21 @@ func (c *converter) replaceBind(name, content string, mounts []mount) resource.O
 // of the host, such as a media library.
 func (m mount) isRelativeDirectory() bool {
 	info, err := os.Stat(m.Source)
-	return err == nil && info.IsDir() && !filepath.IsAbs(m.written) && !strings.HasPrefix(m.written, "~")
+	return err == nil && info.IsDir() && m.isRelative()
 }
 
-func (c *converter) mountFiles(source string, files []localFile, mounts []mount) {
-	for _, f := range files {
-		origin, mode := path.Join(source, f.name), ""
-		name := hashedName(c.project.Name+"_"+path.Base(origin), c.project.Name+" "+origin)
-		c.add(origin, secrets.New(&argonv1.Meta{Name: name, Labels: c.labels(origin)}, f.content), apply.Directives{})
-		if f.executable {
-			mode = executableMode
-		}
-		for _, m := range mounts {
-			if target := path.Join(m.Target, f.name); !m.isCovered(target) {
-				m.service.container.Secrets = append(m.service.container.Secrets, &argonv1.SecretRef{Name: name, Path: target, Mode: mode})
-			}
-		}
+func (m mount) isRelative() bool {
+	return !filepath.IsAbs(m.written) && !strings.HasPrefix(m.written, "~")
+}
+
+// mountConfig stores a file of a bind mount as a secret, and gives it to the mount's service.
+func (c *converter) mountConfig(source string, f localFile, m mount, writable bool) {
+	origin := path.Join(source, f.name)
+	name := hashedName(c.project.Name+"_"+path.Base(origin), c.project.Name+" "+origin)
+	c.add(origin, secrets.New(&argonv1.Meta{Name: name, Labels: c.labels(origin)}, f.content), apply.Directives{})
+	if target := path.Join(m.Target, f.name); !m.isCovered(target) {
+		use := &argonv1.SecretRef{Name: name, Path: target, Mode: f.configMode(writable), Writable: writable}
+		m.service.container.Secrets = append(m.service.container.Secrets, use)
 	}
 }
 
@@ -245,5 +295,5 @@ func readLocalFile(name string) (localFile, error) {
 		return localFile{}, errTooLarge
 	}
 	content, err := os.ReadFile(name)
-	return localFile{content: content, executable: info.Mode()&0o100 != 0}, err
+	return localFile{content: content, mode: info.Mode()}, err
 }

@@ -84,6 +84,9 @@ func (c *converter) convert() {
 	for _, s := range c.services {
 		c.mountSecrets(s)
 		s.applyExtension()
+		if s.container.GetMemoryReservationBytes() >= s.template.GetMemoryBytes() {
+			s.container.MemoryReservationBytes = 0
+		}
 		c.add(s.key(), s.app, apply.Directives{Replace: true})
 	}
 }

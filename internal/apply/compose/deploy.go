@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// defaultMemory is the memory limit of a service that sets none. Docker has no default limit, but
-	// Argon needs one to reserve capacity for failover. Common databases start within this one.
-	defaultMemory = 1 << 30
+	// defaultMemory is the memory limit of a service that sets none. Docker has no default limit, but quotas need one.
+	defaultMemory = 2 << 30
+	// defaultReservation is the memory that a server reserves for such a service. About 50 fit in 16 GiB.
+	defaultReservation = 256 << 20
 	// unlimitedRetries replaces the unbounded retries of "restart: on-failure" for a job.
 	unlimitedRetries = 100
 	// defaultCPUPeriod is the CFS period in microseconds, and defaultCPUShares the weight of cgroup v1.
@@ -89,6 +90,8 @@ func (s *service) count() uint32 { return s.spec.GetInstances() + s.spec.GetJob(
 func (s *service) setResources() {
 	limits, c := cmp.Or(s.Deploy.Resources.Limits, &types.Resource{}), s.container
 	s.template.MemoryBytes = wholeMiB(cmp.Or(limits.MemoryBytes, s.MemLimit))
+	reservations := cmp.Or(s.Deploy.Resources.Reservations, &types.Resource{})
+	c.MemoryReservationBytes = wholeMiB(cmp.Or(reservations.MemoryBytes, s.MemReservation))
 	c.ShmBytes = uint64(s.ShmSize)
 	if pids := cmp.Or(limits.Pids, s.PidsLimit); pids < 0 {
 		c.PidsLimit = schema.LimitsAt(c, "pids_limit").GetUint32().GetLte()
@@ -120,14 +123,15 @@ func wholeMiB(n types.UnitBytes) uint64 {
 	return (uint64(max(0, n)) + resource.MiB - 1) / resource.MiB * resource.MiB
 }
 
-// applyDefaultMemory gives a memory limit to the services that have none. Argon reserves the whole
-// limit, so a reservation only raises the default.
+// applyDefaultMemory gives a memory limit and a reservation to the services that have no limit. As in Kubernetes, a
+// service with only a limit reserves all of it.
 func (c *converter) applyDefaultMemory() {
 	var limited []string
 	for _, s := range c.services {
 		if s.template.GetMemoryBytes() == 0 {
-			reserved := cmp.Or(cmp.Or(s.Deploy.Resources.Reservations, &types.Resource{}).MemoryBytes, s.MemReservation)
-			s.template.MemoryBytes = max(cmp.Or(uint64(c.defaults.Memory), defaultMemory), wholeMiB(reserved))
+			reserved := s.container.GetMemoryReservationBytes()
+			s.template.MemoryBytes = max(cmp.Or(uint64(c.defaults.Memory), defaultMemory), reserved)
+			s.container.MemoryReservationBytes = cmp.Or(reserved, defaultReservation)
 			limited = append(limited, fmt.Sprintf("%s (%s)", s.Name, humanize.IBytes(s.template.GetMemoryBytes())))
 		}
 	}

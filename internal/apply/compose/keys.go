@@ -62,7 +62,7 @@ var fatalKeys = map[string]string{
 	"pre_start":      "use a separate service with the dependency condition service_completed_successfully",
 	"provider":       "Argon runs only containers",
 	"runtime":        "all containers run with runc",
-	"use_api_socket": "there is no Docker API",
+	"use_api_socket": "there is no Docker API: " + dockerAPIReplacements,
 }
 
 // findUnsupported returns a loader option that stores the keys that are not in translatedKeys.

@@ -50,7 +50,7 @@ func (c *converter) mountSecret(s *service, section, dir string, ref types.FileR
 		if object.File != "" {
 			c.warnIfOutside(origin, object.File)
 		}
-		if file.executable {
+		if file.isExecutable() {
 			use.Mode = executableMode
 		}
 	}

@@ -176,9 +176,9 @@ func unpack(req *argonv1.ConvertComposeRequest) (Options, error) {
 		return o, err
 	}
 	for _, f := range req.GetFiles() {
-		mode := fs.FileMode(0o600)
+		mode := fs.FileMode(0o644)
 		if bytes.HasPrefix(f.GetContent(), []byte("#!")) { // Browsers do not report permissions.
-			mode = 0o700
+			mode = 0o755
 		}
 		if err := os.MkdirAll(filepath.Dir(f.GetName()), 0o700); err != nil {
 			return o, err

@@ -114,8 +114,15 @@ func (c *converter) mountAnonymous(mounts []mount) {
 		c.mountStorage(storage{origin: origin, name: name + "-1"}, mounts)
 		return
 	}
+	c.mountPerInstance(storage{origin: origin, name: name}, m)
+}
+
+// mountPerInstance mounts volumes whose names are that of st, followed by the instance's number.
+func (c *converter) mountPerInstance(st storage, m mount) {
+	name := st.name
 	for i := range min(m.service.count(), maxAnonymousVolumes) {
-		c.addVolume(storage{origin: origin, name: fmt.Sprintf("%s-%d", name, i+1)})
+		st.name = fmt.Sprintf("%s-%d", name, i+1)
+		c.addVolume(st)
 	}
 	m.attach(name+"-{instance}", false)
 }

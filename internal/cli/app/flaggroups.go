@@ -43,7 +43,12 @@ var flagGroups = []command.FlagGroup{
 	},
 	{Title: "Networking", Flags: []string{"network", "remove-network", "publish", "unpublish"}},
 	{Title: "Messaging", Flags: []string{"messaging-group", "allow-messaging", "deny-messaging"}},
-	{Title: "Resource limits", Flags: []string{"cpus", "cpu-cap", "cpu-weight", "memory", "pids-limit", "writable-layer", "network-rate"}},
+	{
+		Title: "Resource limits",
+		Flags: []string{
+			"cpus", "cpu-cap", "cpu-weight", "memory", "memory-reservation", "pids-limit", "writable-layer", "network-rate",
+		},
+	},
 	{
 		Title: "Health checks and updates",
 		Flags: []string{

@@ -23,6 +23,7 @@ type optionFlags struct {
 	env        workload.Env
 	entrypoint string
 	shm        cliflag.ByteSize
+	reserved   cliflag.ByteSize
 	sysctls    []string
 	// plain holds the flags that need no parsing.
 	plain argonv1.Container
@@ -42,6 +43,7 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 		"host `NAME` inside the container, which may contain {instance} (default: the instance's name)")
 	f.StringVar(&o.plain.DomainName, "domainname", "", "`DOMAIN` of the container's fully qualified host name")
 	f.Var(&o.shm, "shm-size", "size of /dev/shm (default: half of the memory limit, and at least 64MiB)")
+	f.Var(&o.reserved, "memory-reservation", "memory that a server reserves for each instance (default: the memory limit)")
 	f.StringArrayVar(&o.sysctls, "sysctl", nil,
 		"set a namespaced kernel parameter, as `NAME=VALUE`, such as net.core.somaxconn=1024 (repeatable)")
 	for i, l := range listOptions {
@@ -52,14 +54,15 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 // read applies the given flags to c.
 func (o *optionFlags) read(given func(string) bool, c *argonv1.Container) error {
 	for flag, set := range map[string]func(){
-		"entrypoint":        func() { c.Command = []string{o.entrypoint} },
-		"init":              func() { c.Init = o.plain.GetInit() },
-		"stdin-open":        func() { c.StdinOpen = o.plain.GetStdinOpen() },
-		"no-new-privileges": func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
-		"stop-signal":       func() { c.StopSignal = o.plain.GetStopSignal() },
-		"hostname":          func() { c.Hostname = o.plain.GetHostname() },
-		"domainname":        func() { c.DomainName = o.plain.GetDomainName() },
-		"shm-size":          func() { c.ShmBytes = uint64(o.shm) },
+		"entrypoint":         func() { c.Command = []string{o.entrypoint} },
+		"init":               func() { c.Init = o.plain.GetInit() },
+		"stdin-open":         func() { c.StdinOpen = o.plain.GetStdinOpen() },
+		"no-new-privileges":  func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
+		"stop-signal":        func() { c.StopSignal = o.plain.GetStopSignal() },
+		"hostname":           func() { c.Hostname = o.plain.GetHostname() },
+		"domainname":         func() { c.DomainName = o.plain.GetDomainName() },
+		"shm-size":           func() { c.ShmBytes = uint64(o.shm) },
+		"memory-reservation": func() { c.MemoryReservationBytes = uint64(o.reserved) },
 	} {
 		if given(flag) {
 			set()
@@ -134,6 +137,7 @@ func formatOptions(c *argonv1.Container) string {
 	add("hostname", c.GetHostname())
 	add("domainname", c.GetDomainName())
 	add("shm-size", formatSize(c.GetShmBytes()))
+	add("memory-reservation", formatSize(c.GetMemoryReservationBytes()))
 	for name, value := range c.GetSysctls() {
 		add("sysctl", name+"="+value)
 	}

@@ -67,7 +67,10 @@ data. Deletion protection is respected. For a Compose project, --prune without
 		if len(plan.GetSteps())+len(plan.GetRemovals()) == 0 {
 			fmt.Fprintln(sess.Out, "nothing to change")
 		}
-		if dryRun {
+		if dryRun { // Otherwise each step prints its own warnings.
+			for _, s := range plan.GetSteps() {
+				sess.Warn(s.GetWarnings())
+			}
 			return nil
 		}
 		if err := confirmRemovals(ctx, sess, plan.GetRemovals(), force, yes); err != nil {

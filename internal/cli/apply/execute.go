@@ -68,8 +68,8 @@ func Execute(
 	return err
 }
 
-// prepareData runs the steps that the seeds need, and then copies the seeds, so that no app starts without its data. It
-// returns the remaining steps.
+// prepareData runs the steps up to the last volume or share, and then copies the seeds, so that no app starts without its
+// data. It returns the remaining steps.
 func prepareData(
 	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile,
 	steps []*argonv1.ApplyStep, seeds []compose.Seed,
@@ -77,16 +77,13 @@ func prepareData(
 	if len(seeds) == 0 {
 		return steps, nil
 	}
-	var storage []*argonv1.ApplyStep
-	for _, s := range steps {
-		switch s.GetResource().GetKind() {
-		case catalog.KindStore, catalog.KindNetwork, catalog.KindVolume, catalog.KindShare:
-			storage = append(storage, s)
-		default:
-			rest = append(rest, s)
+	first := 0
+	for i, s := range steps {
+		if kind := s.GetResource().GetKind(); kind == catalog.KindVolume || kind == catalog.KindShare {
+			first = i + 1
 		}
 	}
-	if _, err := runSteps(ctx, sess, c, files, storage); err != nil {
+	if _, err := runSteps(ctx, sess, c, files, steps[:first]); err != nil {
 		return nil, err
 	}
 	for _, s := range seeds {
@@ -94,7 +91,7 @@ func prepareData(
 			return nil, fmt.Errorf("copy %s to %s: %w", s.Dir, s.To, err)
 		}
 	}
-	return rest, nil
+	return steps[first:], nil
 }
 
 // runSteps asks the server to run steps, and shows the progress. It returns the new revisions of the apps that

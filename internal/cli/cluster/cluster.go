@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // This file implements `argon init`, `argon join` and `argon cluster`.
@@ -178,6 +180,9 @@ by the same amount.`,
 	importAllow.addFlags(cmd)
 	console.add(cmd)
 	defaultStore := flags.String("default-store", "", "`STORE` for new volumes that name none: mirror, or a Ceph store")
+	cloudImages := flags.String("cloud-images", "",
+		"replace the list of cloud images by `FILE`, with lines of NAME ARCHITECTURE URL CHECKSUMS; an empty file restores the default")
+	command.GroupFlags(cmd, setFlagGroups)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if req, err = set.read(cmd, flags.Changed); err != nil {
 			return err
@@ -185,6 +190,12 @@ by the same amount.`,
 		if flags.Changed("default-store") {
 			req.Settings.DefaultStore = *defaultStore
 			req.UpdateMask.Paths = append(req.UpdateMask.Paths, "default_store")
+		}
+		if flags.Changed("cloud-images") {
+			if req.Settings.CloudImages, err = readCloudImages(*cloudImages); err != nil {
+				return fmt.Errorf("--cloud-images: %w", err)
+			}
+			req.UpdateMask.Paths = append(req.UpdateMask.Paths, "cloud_images")
 		}
 		if err := console.read(cmd, req); err != nil {
 			return err
@@ -208,6 +219,31 @@ by the same amount.`,
 		return output.ShowOne(sess.Out, *f, res.GetCluster(), clusterFields, consoleFields(res.GetCluster()))
 	})
 	return cmd
+}
+
+var setFlagGroups = []command.FlagGroup{
+	{Title: "Failure detection", Flags: []string{"lease", "replica-grace", "voter-grace"}},
+	{Title: "Storage", Flags: []string{"default-store", "scrub-interval"}},
+	{Title: "CPUs and memory", Flags: []string{"cpu", "cpu-overcommit", "memory-overcommit"}},
+	{Title: "Rebalancing", Flags: []string{"balance", "balance-hours", "balance-rate", "balance-link-moves"}},
+	{
+		Title: "Images",
+		Flags: []string{"cloud-images", "import-allow", "add-import-allow", "remove-import-allow", "max-unpacked-image"},
+	},
+	{
+		Title: "Web console",
+		Flags: []string{
+			"console-name", "console-ip", "console-cert", "console-key", "acme-directory", "acme-email", "acme-ca", "acme-http-port",
+		},
+	},
+}
+
+func readCloudImages(file string) ([]*argonv1.CloudImage, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	return fetch.ParseCloudImages(string(text))
 }
 
 // settingFlags holds the flags for cluster settings.
@@ -368,6 +404,9 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	{Name: "import allow", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Plain(strings.Join(c.GetSettings().GetImportAllow(), ","))
 	}},
+	output.Text("cloud images", func(c *argonv1.Cluster) string {
+		return strings.Join(fetch.CloudNames(fetch.CloudImages(c.GetSettings())), ", ")
+	}),
 	{Name: "incarnation", Value: func(c *argonv1.Cluster) output.Cell { return output.Number(c.GetIncarnation()) }},
 	{Name: "created", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(output.Time(c.GetCreated())) }},
 	output.Text("id", func(c *argonv1.Cluster) string { return c.GetId() }),

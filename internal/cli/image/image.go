@@ -106,7 +106,7 @@ func openAny(
 	case strings.HasPrefix(source, image.RegistryScheme):
 		header.Url, header.Format = source, cmp.Or(header.GetFormat(), string(image.App))
 		return http.NoBody, nil
-	case strings.Contains(source, "://"):
+	case fetch.IsRemote(source):
 		return Open(sess, source, header)
 	}
 	disk.Format, disk.SHA256 = header.GetFormat(), header.GetSha256()
@@ -121,7 +121,7 @@ func openAny(
 // Open opens the source of a disk image and fills in the header's source fields. For a URL the
 // reader is empty, because the server downloads the image.
 func Open(sess *session.Session, path string, header *argonv1.ImportImageRequest_Header) (io.ReadCloser, error) {
-	if strings.Contains(path, "://") {
+	if fetch.IsRemote(path) {
 		if err := fetch.CheckURL(path, header.GetSha256()); err != nil {
 			return nil, err
 		}

@@ -15,9 +15,9 @@ import (
 
 // This file handles `machine create --image` with a file or URL instead of an image name.
 
-// isImageSource reports whether the value of --image is a file or a URL. Image names contain no
-// slash.
-func isImageSource(image string) bool { return strings.Contains(image, "/") }
+// isImageSource reports whether the value of --image is a file, a URL or a cloud image. Image names contain
+// no slash.
+func isImageSource(image string) bool { return strings.Contains(image, "/") || fetch.IsRemote(image) }
 
 // Resolve returns the name of the image that --image refers to. If the value is a file, Resolve
 // imports the file first. URLs are handled by MachineService.CreateMachineFromUrl.

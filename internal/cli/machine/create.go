@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -23,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
 // This file implements `argon machine create`.
@@ -46,6 +46,7 @@ DNS name there. Outbound traffic uses its server's address. External hosts reach
 its published ports at any server's address. Use --network to join other
 networks (see "argon network"), or --network user to join none.`,
 		Example: `  argon machine create web --image debian --disk 10GiB --publish 8080:80
+  argon machine create web --image debian:13
   argon machine create web --image https://example.org/debian-12.qcow2
   argon machine create web --image debian --user alice --ssh-key ~/.ssh/id_ed25519.pub
   argon machine create db --volume db-root --volume db-data --cpus 4 --memory 8GiB
@@ -102,7 +103,8 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	c.addCommon(sess, cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&c.req.Spec.Image, "image", "",
-		"image for the boot disk, as `NAME|FILE|URL`; a value that contains a slash is treated as a file or URL and imported first")
+		"image for the boot disk, as `NAME|FILE|URL`; "+
+			"a file or URL, which contains a slash, and a cloud image such as debian:13 are imported first")
 	flags.Var(&c.disk, "disk", "size of the boot disk, such as 20GiB; a plain number means GiB (default: the image's size)")
 	flags.StringArrayVar(&c.volumes, "volume", nil, "attach an existing volume (repeatable; the first is the boot disk)")
 	flags.StringVar(&c.req.Spec.Cd, "cdrom", "",
@@ -174,7 +176,7 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.Machine
 func create(
 	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine,
 ) (_ *argonv1.CreateResourceResponse, err error) {
-	if url := req.GetSpec().GetImage(); strings.Contains(url, "://") {
+	if url := req.GetSpec().GetImage(); fetch.IsRemote(url) {
 		req.Spec.Image = ""
 		return createFromURL(ctx, sess, c, req, url)
 	}

@@ -268,7 +268,7 @@ func (r *restorer) restoreSettings(ctx context.Context) error {
 	_, err := clusters.Service{Env: r.Env}.SetCluster(ctx, &argonv1.SetClusterRequest{Settings: &argonv1.Settings{
 		ReplicaGrace: s.GetReplicaGrace(), VoterGrace: s.GetVoterGrace(), ScrubInterval: s.GetScrubInterval(), ScrubOff: s.GetScrubOff(),
 		CpuOvercommit: s.GetCpuOvercommit(), MemoryOvercommitPercent: s.GetMemoryOvercommitPercent(),
-		MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(),
+		MaxUnpackedImageBytes: s.GetMaxUnpackedImageBytes(), ImportAllow: s.GetImportAllow(), CloudImages: s.GetCloudImages(),
 		Balance: s.GetBalance(), BalanceHours: s.GetBalanceHours(), BalanceBytesPerSecond: s.GetBalanceBytesPerSecond(),
 		BalanceLinkMoves: s.GetBalanceLinkMoves(),
 	}})

@@ -23,10 +23,12 @@ func ImageName(source string) string {
 	return cmp.Or(record.NameFrom(name), "image")
 }
 
-// CheckURL returns an error unless address is an https URL, or an http URL with a checksum.
+// CheckURL returns an error unless address is an https URL, an http URL with a checksum, or the name of a cloud
+// image.
 func CheckURL(address, sha256 string) error {
 	redacted := Redact(address)
 	switch u, err := url.Parse(address); {
+	case IsCloudName(address):
 	case err != nil:
 		return fmt.Errorf("%s: invalid URL: percent-encode special characters", redacted)
 	case u.Scheme == "http" && sha256 == "":

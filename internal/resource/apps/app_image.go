@@ -41,6 +41,11 @@ func imageWarnings(st *catalog.State, old, app *catalogv1.App) (warnings []strin
 			warn("the image's VOLUME %.100q is stored in volume %s", v.GetPath(), v.GetName())
 		}
 	}
+	for _, v := range old.GetSpec().GetVolumes() {
+		if appplan.IsImageVolume(v) && appplan.IndexOfVolume(app.GetSpec().GetVolumes(), v) < 0 {
+			warn("volume %s is no longer mounted at %.100q, and keeps its files", v.GetName(), v.GetPath())
+		}
+	}
 	effect := "files there are lost when an instance restarts"
 	if template.GetContainer().GetReadOnly() {
 		effect = "the directory is read-only"
@@ -66,7 +71,7 @@ func mountImageVolumes(st *catalog.State, app *catalogv1.App) {
 	if i == nil { // A plan of apply precedes the pull. The next version of an image usually has the same volumes.
 		i = st.Images.Get(stored.GetSpec().GetTemplate().GetContainer().GetImageId())
 	}
-	had, mayAdd := stored.GetSpec().GetVolumes(), mayAddImageVolumes(stored, s)
+	had, mayAdd := stored.GetSpec().GetVolumes(), len(i.GetConfig().GetVolumes()) > 0 && mayAddImageVolumes(stored, s)
 	for _, dir := range i.GetConfig().GetVolumes() { // A directory precedes those inside it.
 		v := appplan.ImageVolume(app, dir)
 		kept := slices.IndexFunc(had, func(h *argonv1.AppVolume) bool { return h.GetPath() == v.GetPath() && appplan.IsImageVolume(h) })
@@ -104,12 +109,12 @@ func canPersist(dir string) bool {
 		!slices.ContainsFunc([]string{"/dev", "/proc", "/sys", "/run", "/var/run"}, isAbove)
 }
 
-// isMounted reports whether a VOLUME lies in one of an app's mounts, or is the path of a secret.
+// isMounted reports whether a VOLUME is inside one of an app's mounts, or is the path of a secret.
 func isMounted(s *argonv1.AppSpec, dir string) bool {
 	c := s.GetTemplate().GetContainer()
 	mounted := slices.Concat(
 		mountPaths(s.GetVolumes()), mountPaths(s.GetTemplate().GetShares()), mountPaths(c.GetTmpfs()), mountPaths(c.GetSecrets()))
-	return slices.ContainsFunc(mounted, func(at string) bool { return strings.HasPrefix(path.Join("/", dir)+"/", at+"/") })
+	return slices.ContainsFunc(mounted, func(at string) bool { return filetree.Within(path.Join("/", dir), at) })
 }
 
 func mountPaths[M interface{ GetPath() string }](mounts []M) (paths []string) {

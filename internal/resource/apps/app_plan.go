@@ -137,6 +137,9 @@ func checkInstanceSettings(_ *catalog.State, app *catalogv1.App) error {
 	case c.GetMemoryBytes()%resource.MiB != 0 || c.GetMemoryBytes() < minInstanceMemory:
 		return resource.Invalidf("app %s: invalid instance memory %s (want at least %s, in whole MiB)",
 			name, humanize.IBytes(c.GetMemoryBytes()), humanize.IBytes(minInstanceMemory))
+	case c.GetContainer().GetMemoryReservationBytes() > c.GetMemoryBytes():
+		return resource.Invalidf("app %s: the memory reservation of %s exceeds the memory limit of %s",
+			name, humanize.IBytes(c.GetContainer().GetMemoryReservationBytes()), humanize.IBytes(c.GetMemoryBytes()))
 	}
 	if err := cmp.Or(resource.CheckZone(s.GetZone()), checkJob(app)); err != nil {
 		return err
@@ -271,8 +274,8 @@ func checkAppFits(st *catalog.State, app *catalogv1.App) error {
 		Spec: app.GetSpec().GetTemplate(), InstanceOf: &argonv1.InstanceOf{AppId: app.GetMeta().GetId()},
 	}
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		has, want := m.GetSpec(), one.GetSpec()
-		if record.Healthy(m) && has.GetCpus() >= want.GetCpus() && has.GetMemoryBytes() >= want.GetMemoryBytes() {
+		has, want := placement.NeedOf(m), placement.NeedOf(one)
+		if record.Healthy(m) && has.CPUs >= want.CPUs && has.MemoryBytes >= want.MemoryBytes {
 			return nil // An instance of this size is already placed.
 		}
 		next.Machines.Delete(m.GetMeta().GetId()) // Its replacement can use its capacity.

@@ -43,6 +43,7 @@ func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 	c := s.GetTemplate().GetContainer()
 	err := cmp.Or(
 		checkProcess(c), checkDNS(c), checkShareIsolation(s.GetTemplate()), checkMountTargets(s),
+		checkEach(c.GetSecrets(), func(use *argonv1.SecretRef) error { return checkWritableSecret(s, use) }),
 		checkEach(c.GetCapabilities(), runopts.CheckAddCapability),
 		checkEach(c.GetDropCapabilities(), runopts.CheckDropCapability),
 		checkEach(c.GetAdditionalGroups(), func(g string) error { return checkAccount("group", g) }),
@@ -131,7 +132,7 @@ func checkMountTargets(s *argonv1.AppSpec) error {
 	}
 	for _, use := range c.GetSecrets() {
 		if use.GetVariable() == "" {
-			targets = append(targets, path.Clean(cmp.Or(use.GetPath(), path.Join(appplan.SecretsDir, use.GetName()))))
+			targets = append(targets, appplan.SecretPath(use))
 		}
 	}
 	for _, t := range c.GetTmpfs() {
@@ -145,6 +146,36 @@ func checkMountTargets(s *argonv1.AppSpec) error {
 		if isUnderAny(at, "/dev", "/proc", "/sys", "/run/argon") && !isUnderAny(at, "/dev/shm") {
 			return fmt.Errorf("mount path %s is reserved: choose a path outside /dev, /proc, /sys and /run/argon", at)
 		}
+	}
+	return nil
+}
+
+// checkWritableSecret requires that the innermost mount around a writable secret can store it.
+func checkWritableSecret(s *argonv1.AppSpec, use *argonv1.SecretRef) error {
+	c, file := s.GetTemplate().GetContainer(), appplan.SecretPath(use)
+	if !use.GetWritable() {
+		return nil
+	}
+	if c.GetReloadSignal() != "" {
+		return fmt.Errorf("the writable secret %s is copied only at the start, so it cannot have a reload signal", use.GetName())
+	}
+	innermost, suitable := "", false
+	consider := func(at string, stores bool) {
+		if at = path.Clean(at); filetree.Within(file, at) && len(at) > len(innermost) {
+			innermost, suitable = at, stores
+		}
+	}
+	for _, v := range s.GetVolumes() {
+		consider(v.GetPath(), !v.GetReadOnly() && (path.Clean(v.GetPath()) != file || v.GetSubPath() != ""))
+	}
+	for _, m := range s.GetTemplate().GetShares() {
+		consider(m.GetPath(), !m.GetReadOnly())
+	}
+	for _, t := range c.GetTmpfs() {
+		consider(t.GetPath(), false)
+	}
+	if !suitable {
+		return fmt.Errorf("the writable secret %s needs a path inside a writable volume or share", use.GetName())
 	}
 	return nil
 }

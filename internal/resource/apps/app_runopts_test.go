@@ -30,6 +30,8 @@ func TestInvalidRunOptions(t *testing.T) {
 		{`tmpfs {path: "/a" mode: "755,dev"}`, "invalid mode"},
 		{`tmpfs {path: "/a" uid: 65536}`, "must not exceed"},
 		{`secrets {name: "a" path: "/proc/a"}`, "reserved"},
+		{`secrets {name: "a" path: "/elsewhere/a" writable: true}`, "needs a path inside"},
+		{`secrets {name: "a" writable: true} reload_signal: "SIGHUP"`, "reload signal"},
 		{`ulimits {name: "files"}`, "unknown ulimit"},
 		{`ulimits {name: "core" soft: -1 hard: 5}`, "exceeds hard limit"},
 		{`ulimits {name: "core" hard: -2}`, "negative"},

@@ -134,6 +134,9 @@ func checkSettings(set *argonv1.Settings) error {
 	if err := fetch.CheckAllowList(set.GetImportAllow()); err != nil {
 		return resource.Invalidf("import allow list: %w", err)
 	}
+	if err := fetch.CheckCloudImages(set.GetCloudImages()); err != nil {
+		return resource.Invalidf("%w", err)
+	}
 	if rate := set.GetBalanceBytesPerSecond(); rate > 0 && rate < minBalanceRate {
 		return resource.Invalidf("invalid rebalancing rate of %d bytes per second (want at least 1 MiB, or 0 for no limit)", rate)
 	}

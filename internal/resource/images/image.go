@@ -70,6 +70,13 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 	if a := header.GetArchitecture(); a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
 		req.Architectures = []argonv1.Architecture{a}
 	}
+	if fetch.IsCloudName(req.URL) {
+		cloud, err := findCloudImage(st, header)
+		if err != nil {
+			return err
+		}
+		req.URL, req.ChecksumsURL, header.Architecture = cloud.GetUrl(), cloud.GetChecksumsUrl(), cloud.GetArchitecture()
+	}
 	if name, ok := strings.CutPrefix(req.URL, image.ClusterScheme); ok {
 		file, err := openApp(ctx, s.Env, st, name)
 		if err != nil {

@@ -96,7 +96,11 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 		seen[name] = true
 	}
 	for _, v := range volumes {
-		seen[path.Clean(v.GetPath())] = true
+		at := path.Clean(v.GetPath())
+		// The volume can be the storage of a writable secret.
+		seen[at] = !slices.ContainsFunc(c.GetSecrets(), func(use *argonv1.SecretRef) bool {
+			return use.GetWritable() && path.Clean(use.GetPath()) == at
+		})
 	}
 	for _, use := range c.GetSecrets() {
 		s, ok := resource.ByName(&st.Secrets, use.GetName())
@@ -116,7 +120,7 @@ func CheckSecrets(st *catalog.State, is resource.Object, c *argonv1.Container, v
 		}
 		use.Version = secret.Latest(s)
 		if use.GetVariable() == "" {
-			use.Path = path.Clean(cmp.Or(use.GetPath(), path.Join(appplan.SecretsDir, use.GetName())))
+			use.Path = appplan.SecretPath(use)
 		}
 		where := cmp.Or(use.GetVariable(), use.GetPath())
 		switch {

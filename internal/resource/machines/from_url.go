@@ -22,7 +22,8 @@ func (s Service) CreateMachineFromUrl(
 	if m.GetSpec().GetImage() != "" {
 		return resource.Invalidf("machine %s: image and url are mutually exclusive", m.GetMeta().GetName())
 	}
-	meta, imported, err := images.Service{Env: s.Env}.EnsureURL(ctx, req.GetUrl(), func(p *argonv1.ImportImageResponse) error {
+	a := m.GetSpec().GetModel().GetArchitecture()
+	meta, imported, err := images.Service{Env: s.Env}.EnsureURL(ctx, req.GetUrl(), a, func(p *argonv1.ImportImageResponse) error {
 		if p.GetImage() != nil {
 			return nil // reported below
 		}

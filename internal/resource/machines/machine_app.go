@@ -79,6 +79,9 @@ func checkMachineApp(st *catalog.State, m *catalogv1.Machine) error {
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
 	}
+	if slices.ContainsFunc(c.GetSecrets(), (*argonv1.SecretRef).GetWritable) {
+		return resource.Invalidf("%s: only apps in containers can have writable secrets", is)
+	}
 	if c != nil && !proto.Equal(c, only) {
 		return resource.Invalidf("%s: only command, arguments, environment, user, "+
 			"working directory and secrets can be set; other settings apply only to apps in containers", is)

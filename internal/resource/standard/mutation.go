@@ -48,18 +48,20 @@ func (s Service) DeleteResource(
 	return &argonv1.DeleteResourceResponse{KeptVolumes: report.KeptVolumes, WaitsFor: report.WaitsFor}, err
 }
 
-// Preview returns the state that a mutation would make of st, which may itself be a preview. It commits nothing.
-func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (*catalog.State, error) {
+// Preview returns the state that a mutation would make of st, which may itself be a preview, and the warnings of its plan.
+// It commits nothing.
+func (s Service) Preview(ctx context.Context, st *catalog.State, req Mutation) (*catalog.State, []string, error) {
 	k, err := s.kindIn(req)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	ctx = inScopeOf(ctx, k)
+	var report Report
 	next, err := s.Env.Preview(ctx, st.In(resource.ProjectFrom(ctx)), func(st *catalog.State, txn *catalog.Txn) error {
-		_, err := Write{Env: s.Env, State: st, Txn: txn, DryRun: true}.add(ctx, k, req)
+		_, err := Write{Env: s.Env, State: st, Txn: txn, DryRun: true, Report: &report}.add(ctx, k, req)
 		return err
 	})
-	return next.In(st.Project()), err
+	return next.In(st.Project()), report.Warnings, err
 }
 
 // inScopeOf selects the default project for the write of a cluster-wide kind, whose secrets belong there.

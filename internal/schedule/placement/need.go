@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"cmp"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -35,7 +37,8 @@ const instanceOverhead = 16 << 20
 func NeedOf(m *catalogv1.Machine) Need {
 	s := m.GetSpec()
 	if record.IsContainer(m) {
-		return Need{CPUs: s.GetCpus(), MemoryBytes: s.GetMemoryBytes(), OverheadBytes: instanceOverhead, EmulatedBytes: instanceOverhead}
+		memory := cmp.Or(s.GetContainer().GetMemoryReservationBytes(), s.GetMemoryBytes())
+		return Need{CPUs: s.GetCpus(), MemoryBytes: memory, OverheadBytes: instanceOverhead, EmulatedBytes: instanceOverhead}
 	}
 	overhead := func(a hypervisor.Acceleration) uint64 {
 		return uint64(hypervisor.Overhead(int(s.GetCpus()), int64(s.GetMemoryBytes()), a))

@@ -57,7 +57,7 @@ func (l *Ledger) selectVictims(
 	}
 	slices.SortStableFunc(there, func(a, b *catalogv1.Machine) int {
 		return cmp.Or(cmp.Compare(record.Priority(a), record.Priority(b)),
-			cmp.Compare(b.GetSpec().GetMemoryBytes(), a.GetSpec().GetMemoryBytes()))
+			cmp.Compare(NeedOf(b).MemoryBytes, NeedOf(a).MemoryBytes))
 	})
 	cpus, memory := t.free(c)
 	cost.priority = -1 << 31

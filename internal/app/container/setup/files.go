@@ -26,6 +26,9 @@ func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err erro
 	}
 	dir = os.NewFile(uintptr(fd), filesDir)
 	for i, f := range k.spec.Files {
+		if f.Writable {
+			continue
+		}
 		at := filepath.Join(filesDir, container.FileName(i))
 		if err := k.placeFile(f, at); err != nil {
 			_ = dir.Close()

@@ -33,14 +33,20 @@ func (k *creator) placeShares(all *mounts) error {
 		all.shares = append(all.shares, container.Mount{Source: dir, Target: m.Path})
 	}
 	for i, m := range k.spec.Shares { // after the mounts, because seeding can outlast shareTimeout
-		if !m.Seed {
-			continue
-		}
-		if err := k.seed(container.ShareDir(i), container.Mount{Target: m.Path}); err != nil {
+		if err := k.fillShare(container.ShareDir(i), m); err != nil {
 			return fmt.Errorf("seed share %s: %w", m.Name, err)
 		}
 	}
 	return nil
+}
+
+func (k *creator) fillShare(dir string, m share.Mount) error {
+	if m.Seed {
+		if err := k.seed(dir, container.Mount{Target: m.Path}); err != nil {
+			return err
+		}
+	}
+	return k.installWithin(dir, m.Path)
 }
 
 func (k *creator) mountShare(ctx context.Context, all *mounts, m share.Mount, dir string) error {

@@ -158,8 +158,8 @@ func (t *mountTable) readlink(name string) (string, error) {
 	return link, err
 }
 
-// withoutNeedless omits the optional mounts that would fail, or would hide files of another mount. The API cannot tell,
-// because it does not know the image's symlinks.
+// withoutNeedless omits the optional mounts that would fail, or would hide files of another mount. The API server cannot
+// detect these cases, because it does not know the image's symlinks.
 func withoutNeedless(s *container.Spec, root string, mounts []container.Mount) []container.Mount {
 	image := mountTable{root: root}
 	isOptional := func(m container.Mount) bool {

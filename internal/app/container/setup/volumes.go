@@ -90,6 +90,9 @@ func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) 
 		}
 		defer dir.Close()
 		source = filetree.PathOf(dir)
+		if about, err = dir.Stat(); err != nil {
+			return err
+		}
 	}
 	if about.Mode().IsRegular() {
 		err = os.WriteFile(at, nil, 0o600)

@@ -1,0 +1,194 @@
+package filetree
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// recordsDir has a record for each installed file. A record is a symlink, because that is written atomically. Its
+	// name is the hash of the file's name, and its target is the hash of the installed content followed by the file's name.
+	recordsDir = ".argon-copies"
+	// maxRecords bounds the work that a hostile directory can cause.
+	maxRecords = 4096
+	// maxCopyBytes exceeds the size of every Copy.
+	maxCopyBytes = 1 << 20
+)
+
+// Copy is a file that Install stores in a directory.
+type Copy struct {
+	// Name is relative to the directory. Missing parent directories are created with the file's owner.
+	Name     string
+	Data     []byte
+	Mode     fs.FileMode
+	UID, GID uint32
+}
+
+// Install stores the files that are new to a directory, or whose Data has changed since the last call. It keeps all other
+// changes that were made in the directory, including deletions. If prune is set, it also removes the files that an earlier
+// call stored and this one omits. A file that has changed on both sides is first saved, and reported in a warning.
+//
+// Install can be interrupted at any point, and called concurrently with the same files. No symlink can lead out of dir.
+func Install(dir string, copies []Copy, prune bool) (warnings []string, _ error) {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	in := &installer{Root: root}
+	if err := in.MkdirAll(recordsDir, 0o755); err != nil {
+		return nil, err
+	}
+	if prune {
+		if err := in.prune(copies); err != nil {
+			return in.warnings, fmt.Errorf("remove outdated files: %w", err)
+		}
+	}
+	for _, c := range copies {
+		if err := in.install(c); err != nil {
+			return in.warnings, fmt.Errorf("store %s: %w", c.Name, err)
+		}
+	}
+	return in.warnings, nil
+}
+
+type installer struct {
+	*os.Root
+	warnings []string
+}
+
+func digest(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data)) }
+
+func recordOf(name string) string { return path.Join(recordsDir, digest([]byte(name))) }
+
+// readRecord returns the digest and the name in a record, or empty strings if there is none.
+func (in *installer) readRecord(record string) (installed, name string) {
+	target, _ := in.Readlink(record)
+	installed, name, _ = strings.Cut(target, " ")
+	return installed, name
+}
+
+func (in *installer) prune(copies []Copy) error {
+	records, err := Names(in.Root, recordsDir, maxRecords)
+	if err != nil {
+		return err
+	}
+	for _, record := range records {
+		installed, name := in.readRecord(path.Join(recordsDir, record))
+		if name == "" || slices.ContainsFunc(copies, func(c Copy) bool { return c.Name == name }) {
+			continue
+		}
+		if err := in.saveUnless(name, installed); err != nil {
+			return err
+		}
+		for _, remove := range []string{name, recordOf(name)} {
+			if err := in.Remove(remove); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (in *installer) install(c Copy) error {
+	installed, _ := in.readRecord(recordOf(c.Name))
+	if installed == digest(c.Data) {
+		return nil
+	}
+	// An empty file may be the mount point of a read-only copy.
+	if err := in.saveUnless(c.Name, installed, digest(c.Data), digest(nil)); err != nil {
+		return err
+	}
+	if err := in.makeDirs(path.Dir(c.Name), c); err != nil {
+		return err
+	}
+	if err := in.replace(c.Name, func(temporary string) error { return in.write(temporary, c) }); err != nil {
+		return err
+	}
+	return in.replace(recordOf(c.Name), func(temporary string) error { return in.Symlink(digest(c.Data)+" "+c.Name, temporary) })
+}
+
+// saveUnless moves a file to recordsDir, unless it is missing or its content has one of the given digests.
+func (in *installer) saveUnless(name string, digests ...string) error {
+	if !exists(in.Root, name) || slices.Contains(digests, in.digestOf(name)) {
+		return nil
+	}
+	saved := path.Join(recordsDir, path.Base(name)+"."+strings.ToLower(rand.Text()[:8]))
+	err := in.Rename(name, saved)
+	if errors.Is(err, fs.ErrNotExist) { // A concurrent call has saved it.
+		return nil
+	}
+	in.warnings = append(in.warnings, fmt.Sprintf("%s has changed at its source, and the container's version is now %s", name, saved))
+	return err
+}
+
+// digestOf returns the digest of a regular file, or a value that equals no digest.
+func (in *installer) digestOf(name string) string {
+	if info, err := in.Lstat(name); err != nil || !info.Mode().IsRegular() { // Opening a device can have side effects.
+		return "none"
+	}
+	f, err := in.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return "none"
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, maxCopyBytes))
+	if err != nil {
+		return "none"
+	}
+	return digest(data)
+}
+
+func (in *installer) makeDirs(dir string, owner Copy) error {
+	if exists(in.Root, dir) {
+		return nil
+	}
+	if err := in.makeDirs(path.Dir(dir), owner); err != nil {
+		return err
+	}
+	if err := in.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return errors.Join(in.Lchown(dir, int(owner.UID), int(owner.GID)), in.syncDir(path.Dir(dir)))
+}
+
+// replace durably replaces a file by the one that create makes.
+func (in *installer) replace(name string, create func(temporary string) error) error {
+	temporary := path.Join(recordsDir, rand.Text())
+	defer in.Remove(temporary)
+	if err := create(temporary); err != nil {
+		return err
+	}
+	if err := in.Rename(temporary, name); err != nil {
+		return err
+	}
+	return in.syncDir(path.Dir(name))
+}
+
+func (in *installer) syncDir(name string) error {
+	dir, err := in.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Sync()
+}
+
+func (in *installer) write(name string, c Copy) error {
+	f, err := in.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(c.Data)
+	return errors.Join(err, f.Chown(int(c.UID), int(c.GID)), f.Chmod(c.Mode), f.Sync(), f.Close())
+}
