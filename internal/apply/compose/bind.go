@@ -33,8 +33,8 @@ const maxBindFiles = 64
 var hostPaths = []string{"/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys", "/usr/lib/modules", "/var/lib/docker", "/var/run"}
 
 // dockerAPIReplacements names the features that replace the usual clients of the Docker socket.
-const dockerAPIReplacements = "manage apps in the web console, update images with `argon apply`, " +
-	"read logs with `argon app logs`, schedule commands with cron jobs, and reach other services by their DNS names"
+const dockerAPIReplacements = "use the web console to manage apps and read their logs, a new apply to update images, " +
+	"cron jobs for scheduled commands, and DNS names to find services"
 
 var errTooLarge = fmt.Errorf("exceeds the limits for configs (%d files of %s each)", maxBindFiles, humanize.IBytes(secrets.MaxSecret))
 

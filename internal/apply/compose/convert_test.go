@@ -120,7 +120,7 @@ func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		web("volumes: [./redis:/data]"):                                       "appears to hold data",
 		web("network_mode: host"):                                             "host is not supported",
-		web("volumes: ['/var/run/docker.sock:/s']"):                           "argon app logs",
+		web("volumes: ['/var/run/docker.sock:/s']"):                           "use the web console",
 		web("volumes: ['/proc:/host']"):                                       "belongs to the host",
 		web("volumes: ['./typo.conf:/etc/app.conf']"):                         "./typo.conf does not exist",
 		web("volumes: ['./src:/data']"):                                       "exceeds the limits",
