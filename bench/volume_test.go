@@ -22,6 +22,7 @@ import (
 
 var (
 	volumeMiB = flag.Int("volume-mib", 2048, "size of the measured volume in MiB")
+	store     = flag.String("store", "mirror", "store of the measured volume: mirror or local")
 	fioTime   = flag.Duration("fio-time", time.Second, "duration of each fio run")
 	earlier   = flag.String("before", "", "path of another argon binary to measure alternately with this build")
 	only      = flag.String("loads", "", "run only the loads whose names match this regular expression")
@@ -145,7 +146,7 @@ func missingPrograms(apps ...string) []string {
 // volumeTarget creates a volume and connects to it on its primary.
 func volumeTarget(b *testing.B, c *harness.Cluster, name string) target {
 	s := c.S(1)
-	c.Argon(s, "volume", "create", name, "--size", fmt.Sprintf("%dMiB", *volumeMiB))
+	c.Argon(s, "volume", "create", name, "--size", fmt.Sprintf("%dMiB", *volumeMiB), "--store", *store)
 	c.Healthy(s, name)
 	v, err := c.Volume(s, name)
 	must(b, err)

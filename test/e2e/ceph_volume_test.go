@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"crypto/rand"
 	"fmt"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -28,6 +31,40 @@ func TestCephVolumes(t *testing.T) {
 	} {
 		t.Run(step.name, func(t *testing.T) { step.run(t, whole.For(t)) })
 	}
+}
+
+// TestCephCatalogRestore restores a catalog that predates a resize, changes to the snapshots and a removal (D3).
+func TestCephCatalogRestore(t *testing.T) {
+	c := newStoreTest(t, devcluster.Options{Servers: 1})
+	s, file, data := c.via, filepath.Join(t.TempDir(), "catalog"), make([]byte, 16<<20)
+	_, _ = rand.Read(data)
+	c.succeeds("store create big --disk s1:"+cephtest.Device(t, osdBytes), "")
+	for _, line := range []string{
+		"volume create db --size 8MiB --store big", "volume create gone --size 8MiB --store big", "snapshot create db old",
+		"cluster backup " + file, "snapshot rm db old", "volume resize db 16MiB", "volume rm gone --yes",
+	} {
+		c.succeeds(line, "")
+	}
+	writeVolume(t, c.Cluster, s, "db", data)
+	c.succeeds("snapshot create db new", "")
+	c.Eventually("Ceph has deleted the snapshot and the image", func() bool {
+		return strings.Count(c.ceph(s, "rbd ls --long rbd"), "argon-") == 2
+	})
+	status, err := c.Status(s)
+	must(t, err)
+	must(t, s.Stop(t.Context()))
+	c.Argon(s, "cluster", "restore", file, "--yes", status.GetCluster().GetName())
+	must(t, s.Start(t.Context()))
+	waitServerReady(c.Cluster, s)
+
+	awaitAdvice(c.Cluster, s, "db", "16MiB")
+	c.fails("snapshot rollback db old", "does not exist")
+	c.succeeds("snapshot rollback db recovered-2", "")
+	if !bytes.Equal(content(t, c.Cluster, s, "db"), data) {
+		t.Error("the volume has lost data")
+	}
+	awaitAdvice(c.Cluster, s, "gone", "removed or moved")
+	c.succeeds("volume rm gone --yes", "")
 }
 
 // awaitStore waits until a volume is in a store, and has no data left in any other.

@@ -29,7 +29,7 @@ var Long = []string{
 	// Container images.
 	"TestRegistry", "TestImageArchive", "TestMachineRunSeedsVolumes",
 	// Ceph's daemons need the whole host.
-	"TestCephVolumes", "TestStore", "TestCephServerLoss", "TestCephBackup",
+	"TestCephVolumes", "TestStore", "TestCephServerLoss", "TestCephBackup", "TestCephCatalogRestore",
 	// Shares with Debian guests as clients.
 	"TestFullShare", "TestShareSuites",
 	// Several rolling updates and restarts of an app.
