@@ -133,7 +133,9 @@ func (p *State) addReferenced(st *catalog.State) {
 		if i.GetSourceFormat() == string(image.App) {
 			kind = appImage
 		}
-		if kind == catalog.KindImage || strings.Contains(i.GetSource(), "://") { // See resolveImages for tags and archives.
+		// The name of a cloud image stands only for the image that is named after it. See resolveImages for tags and archives.
+		otherBuild := fetch.IsCloudName(i.GetSource()) && fetch.ImageName(i.GetSource()) != i.GetMeta().GetName()
+		if kind == catalog.KindImage && !otherBuild || strings.Contains(i.GetSource(), "://") {
 			words = append(words, fetch.Redact(i.GetSource()))
 		}
 		p.refer(kind, i.GetMeta(), words...)

@@ -73,7 +73,7 @@ func TestComposeWritableBinds(t *testing.T) {
 		volumes: ['./config:/etc/app', './single:/etc/single']}}}`)
 	c.prints("apply -f . --dry-run", "VOLUME .* is stored in volume")
 	c.prints("apply -f .", "")
-	inService("cd /etc/app; sed -i s/one/mine/ a; echo mine >>/etc/single; echo mine >sub/new; cat /proc/1/oom_score_adj", "^1000\n")
+	inService("cd /etc/app; sed -i s/one/mine/ a; echo mine >>/etc/single; echo mine >sub/new; cat /proc/1/oom_score_adj", `^[89]\d\d\n`)
 	c.prints("apply -f .", "nothing to change")
 
 	c.locally("echo two >config/sub/b; rm config/gone")

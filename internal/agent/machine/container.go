@@ -29,7 +29,7 @@ func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container 
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
 	is.Health = healthOf(st, m)
-	is.Options.Burstable = placement.NeedOf(m).MemoryBytes < m.GetSpec().GetMemoryBytes()
+	is.Options.OOMScoreAdj = oomScoreAdj(m, st.Servers.Get(m.GetAssignment().GetServerId()))
 	for disk, at := range c.GetMounts() {
 		if at.VolumeIndex != nil {
 			disk = int(at.GetVolumeIndex())
@@ -40,6 +40,17 @@ func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container 
 		})
 	}
 	return is
+}
+
+// oomScoreAdj makes the kernel prefer the instances that reserve less than their limit, and among them the process that
+// exceeds its reservation by the most. Kubernetes uses the same formula for burstable pods.
+func oomScoreAdj(m *catalogv1.Machine, s *argonv1.Server) int {
+	const highest = 1000
+	reserved := placement.NeedOf(m).MemoryBytes
+	if reserved >= m.GetSpec().GetMemoryBytes() {
+		return 0
+	}
+	return highest - int(highest*reserved/max(s.GetCapacity().GetMemoryBytes(), reserved))
 }
 
 // exitCoder is implemented by guests that have an exit code.

@@ -202,6 +202,7 @@ type Resolved struct {
 
 // Resolve decrypts the secrets that an app instance or container machine uses.
 func (m *Manager) Resolve(ctx context.Context, of *catalogv1.Machine) (f Resolved, err error) {
+	app := m.view.State().Apps.Get(of.GetInstanceOf().GetAppId()).GetMeta().GetName()
 	for _, use := range of.GetSpec().GetContainer().GetSecrets() {
 		value, err := m.secretValue(ctx, of, use)
 		switch {
@@ -213,7 +214,7 @@ func (m *Manager) Resolve(ctx context.Context, of *catalogv1.Machine) (f Resolve
 				return f, fmt.Errorf("secret %s: %w", use.GetName(), err)
 			}
 			f.Files = append(f.Files, container.File{
-				Target: use.GetPath(), Data: value, Mode: mode, UID: use.Uid, GID: use.Gid, Writable: use.GetWritable(),
+				Target: use.GetPath(), Data: value, Mode: mode, UID: use.Uid, GID: use.Gid, Writable: use.GetWritable(), App: app,
 			})
 		case bytes.IndexByte(value, 0) >= 0:
 			return f, fmt.Errorf("secret %s contains a NUL byte and cannot be an environment variable: mount it as a file", use.GetName())

@@ -133,6 +133,8 @@ type File struct {
 	// Writable stores the file in the volume or the share that contains Target, as filetree.Install does. If a volume is
 	// mounted at Target itself, the file is that mount's SubPath.
 	Writable bool `json:"writable,omitempty"`
+	// App is the name of the app that provides a writable file.
+	App string `json:"app,omitempty"`
 }
 
 // Relay forwards a TCP port on a container's 127.0.0.1 to a unix socket on the host.

@@ -121,10 +121,13 @@ func (c *converter) mountLocalPath(mounts []mount) {
 const filesVolumeSize = 1 << 30
 
 // mountFile translates the bind mounts of a file. An absolute path usually names a file of the host, such as
-// /etc/localtime, which no service changes.
+// /etc/localtime, which no service changes. No volume can be mounted inside a share.
 func (c *converter) mountFile(name string, f localFile, mounts []mount) {
 	for _, m := range mounts {
-		writable := !m.ReadOnly && m.isRelative()
+		inShare := slices.ContainsFunc(m.service.template.GetShares(), func(s *argonv1.ShareMount) bool {
+			return filetree.Within(m.Target, s.GetPath())
+		})
+		writable := !m.ReadOnly && m.isRelative() && !inShare
 		c.mountConfig(name, f, m, writable)
 		if writable {
 			st := storage{origin: m.service.key("volumes"), name: resourceName(c.project.Name, m.service.Name, "files")}
@@ -222,8 +225,12 @@ func (m mount) isSourceCode() bool {
 	if build == nil || !filetree.Within(m.Source, build.Context) {
 		return false
 	}
+	return m.ReadOnly || filetree.Within(build.Context, m.Source) || m.isFile()
+}
+
+func (m mount) isFile() bool {
 	info, err := os.Stat(m.Source)
-	return m.ReadOnly || filetree.Within(build.Context, m.Source) || err == nil && !info.IsDir()
+	return m.Type == types.VolumeTypeBind && err == nil && !info.IsDir()
 }
 
 // bindName identifies the source of a bind mount independently of where the project is checked out.

@@ -85,6 +85,7 @@ func TestConvert(t *testing.T) {
 		{"read-only directory", web("volumes: ['./conf:/etc/app:ro']"), `path: /etc/app/run.sh mode: "0555" tmpfs: - path: /etc/app`, ""},
 		{"writable directory", web("volumes: ['./conf:/etc/app']"), `mode: "0755" writable: true .*path: /etc/app noCopy: true`, "replaced by the volume"},
 		{"writable file", web("volumes: ['./app.env:/a']"), `path: /a mode: "0644" writable: true .*-files-\{instance} path: /a subPath: app-env`, "is copied to"},
+		{"file in a share", web("volumes: ['./app.env:/d/a', 'db:/d'], scale: 2") + "volumes: {db: {}}", `path: /d/a shares`, "writes to it will fail"},
 		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data replace`, "replaced by the volume"},
 		{"built image", web("") + "  api: {build: src}", `imageId: my_shop-api:latest`, "does not build"},
 		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app replace`, "./src is not mounted"},

@@ -51,7 +51,15 @@ func (c *converter) mountVolumes() {
 			bySource[source] = append(bySource[source], m)
 		}
 	}
+	var directories, files []string // The mount of a file depends on the shares around it.
 	for _, source := range slices.Sorted(maps.Keys(bySource)) {
+		if bySource[source][0].isFile() {
+			files = append(files, source)
+		} else {
+			directories = append(directories, source)
+		}
+	}
+	for _, source := range append(directories, files...) {
 		switch mounts, m := bySource[source], bySource[source][0]; {
 		case m.Type == types.VolumeTypeBind:
 			c.mountLocalPath(mounts)

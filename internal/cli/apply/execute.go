@@ -35,25 +35,30 @@ func Execute(
 	if err != nil {
 		return err
 	}
-	if steps, err = prepareData(ctx, sess, c, files, steps, seeds); err != nil {
+	revisions, err := awaitedRevisions(ctx, c, plan)
+	if err != nil {
 		return err
+	}
+	updated, storage := map[string]uint32{}, stepsBeforeSeeds(steps, seeds)
+	if err := runSteps(ctx, sess, c, files, storage, updated); err != nil {
+		return err
+	}
+	for _, s := range seeds {
+		if err := cp.Seed(ctx, sess, c, s.Dir, s.To.Kind, s.To.Name); err != nil {
+			return fmt.Errorf("copy %s to %s: %w", s.Dir, s.To, err)
+		}
 	}
 	if err := beforeSteps(); err != nil {
 		return err
 	}
-	for _, s := range steps {
+	for _, s := range steps[len(storage):] {
 		if s.GetDeferred() {
 			deferred = append(deferred, s)
 		} else {
 			first = append(first, s)
 		}
 	}
-	revisions, err := awaitedRevisions(ctx, c, plan)
-	if err != nil {
-		return err
-	}
-	updated, err := runSteps(ctx, sess, c, files, first)
-	if err != nil {
+	if err := runSteps(ctx, sess, c, files, first, updated); err != nil {
 		return err
 	}
 	if !wait.NoWait {
@@ -64,48 +69,31 @@ func Execute(
 			return err
 		}
 	}
-	_, err = runSteps(ctx, sess, c, files, deferred)
-	return err
+	return runSteps(ctx, sess, c, files, deferred, updated)
 }
 
-// prepareData runs the steps up to the last volume or share, and then copies the seeds, so that no app starts without its
-// data. It returns the remaining steps.
-func prepareData(
-	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile,
-	steps []*argonv1.ApplyStep, seeds []compose.Seed,
-) (rest []*argonv1.ApplyStep, _ error) {
-	if len(seeds) == 0 {
-		return steps, nil
-	}
-	first := 0
-	for i, s := range steps {
-		if kind := s.GetResource().GetKind(); kind == catalog.KindVolume || kind == catalog.KindShare {
-			first = i + 1
+// stepsBeforeSeeds returns the steps up to the last volume or share, if there are seeds. No app may start without its data.
+func stepsBeforeSeeds(steps []*argonv1.ApplyStep, seeds []compose.Seed) []*argonv1.ApplyStep {
+	for i, s := range slices.Backward(steps) {
+		if kind := s.GetResource().GetKind(); len(seeds) > 0 && (kind == catalog.KindVolume || kind == catalog.KindShare) {
+			return steps[:i+1]
 		}
 	}
-	if _, err := runSteps(ctx, sess, c, files, steps[:first]); err != nil {
-		return nil, err
-	}
-	for _, s := range seeds {
-		if err := cp.Seed(ctx, sess, c, s.Dir, s.To.Kind, s.To.Name); err != nil {
-			return nil, fmt.Errorf("copy %s to %s: %w", s.Dir, s.To, err)
-		}
-	}
-	return steps[first:], nil
+	return nil
 }
 
-// runSteps asks the server to run steps, and shows the progress. It returns the new revisions of the apps that
+// runSteps asks the server to run steps, and shows the progress. It adds to updated the new revisions of the apps that
 // use a changed secret, which need not be in the files.
 func runSteps(
 	ctx context.Context, sess *session.Session, c *client.Client,
-	files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep,
-) (map[string]uint32, error) {
+	files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep, updated map[string]uint32,
+) error {
 	if len(steps) == 0 {
-		return nil, nil // the server would treat an empty list as a request to run every step
+		return nil // the server would treat an empty list as a request to run every step
 	}
 	stream, err := c.Documents.Apply(ctx, &argonv1.ApplyRequest{Files: files, Steps: steps})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer stream.Close()
 	var line *output.Progress
@@ -116,7 +104,6 @@ func runSteps(
 		}
 	}
 	defer stop()
-	updated := map[string]uint32{}
 	for stream.Receive() {
 		stop()
 		m := stream.Msg()
@@ -129,7 +116,7 @@ func runSteps(
 			line = sess.StartProgress(title(m.GetResource()))
 		}
 	}
-	return updated, stream.Err()
+	return stream.Err()
 }
 
 // confirmRemovals asks the user to confirm the resources that `argon apply` will remove. It is

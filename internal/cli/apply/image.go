@@ -86,27 +86,33 @@ func prepareImages(
 			rest = append(rest, s)
 		}
 	}
-	if _, err := runSteps(ctx, sess, c, files, logins); err != nil {
+	if err := runSteps(ctx, sess, c, files, logins, map[string]uint32{}); err != nil {
 		return nil, err
 	}
+	disks := map[string]string{} // image names by source
 	for _, s := range rest {
-		if i := s.GetImage(); i != nil && (i.GetName() == "" || i.GetFormat() == string(image.AppDisk)) {
-			if i.Name, err = importImage(ctx, sess, c, files, s); err != nil {
-				return nil, fmt.Errorf("%s: %w", s.GetLocation(), err)
-			}
+		switch i := s.GetImage(); {
+		case i == nil, i.GetName() != "" && i.GetFormat() != string(image.AppDisk):
+		case i.GetFormat() != "":
+			i.Name, err = importApp(ctx, sess, c, files, s)
+		case disks[i.GetSource()] != "":
+			i.Name = disks[i.GetSource()]
+		default:
+			i.Name, err = imagecmd.Resolve(ctx, sess, c, i.GetSource())
+			disks[i.GetSource()] = i.GetName()
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", s.GetLocation(), err)
 		}
 	}
 	return rest, nil
 }
 
-// importImage imports the image that a step needs, if necessary, and returns its name.
-func importImage(
+// importApp imports the container image that a step needs, if necessary, and returns its name.
+func importApp(
 	ctx context.Context, sess *session.Session, c *client.Client, files []*argonv1.ManifestFile, s *argonv1.ApplyStep,
 ) (string, error) {
 	i := s.GetImage()
-	if i.GetFormat() == "" {
-		return imagecmd.Resolve(ctx, sess, c, i.GetSource())
-	}
 	from := imagecmd.AppSource{
 		Source: i.GetSource(), Format: image.Format(i.GetFormat()), Pull: i.GetPull(), Workload: s.GetResource().GetName(),
 	}

@@ -3,6 +3,7 @@ package filetree
 import (
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +18,7 @@ import (
 
 const (
 	// recordsDir has a record for each installed file. A record is a symlink, because that is written atomically. Its
-	// name is the hash of the file's name, and its target is the hash of the installed content followed by the file's name.
+	// name is the hash of the file's name, and its target is a record in JSON.
 	recordsDir = ".argon-copies"
 	// maxRecords bounds the work that a hostile directory can cause.
 	maxRecords = 4096
@@ -32,11 +33,21 @@ type Copy struct {
 	Data     []byte
 	Mode     fs.FileMode
 	UID, GID uint32
+	// Source identifies the app that provides the file. Several apps can provide one file.
+	Source string
+}
+
+// record describes an installed file.
+type record struct {
+	Name, Digest, Source string
+	Mode                 fs.FileMode
+	UID, GID             uint32
 }
 
 // Install stores the files that are new to a directory, or whose Data has changed since the last call. It keeps all other
 // changes that were made in the directory, including deletions. If prune is set, it also removes the files that an earlier
-// call stored and this one omits. A file that has changed on both sides is first saved, and reported in a warning.
+// call stored for the same source and this one omits. A file that has changed on both sides is first saved, and reported in
+// a warning.
 //
 // Install can be interrupted at any point, and called concurrently with the same files. No symlink can lead out of dir.
 func Install(dir string, copies []Copy, prune bool) (warnings []string, _ error) {
@@ -71,27 +82,28 @@ func digest(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data
 
 func recordOf(name string) string { return path.Join(recordsDir, digest([]byte(name))) }
 
-// readRecord returns the digest and the name in a record, or empty strings if there is none.
-func (in *installer) readRecord(record string) (installed, name string) {
-	target, _ := in.Readlink(record)
-	installed, name, _ = strings.Cut(target, " ")
-	return installed, name
+// readRecord returns the zero value if there is no valid record.
+func (in *installer) readRecord(at string) (r record) {
+	target, _ := in.Readlink(at)
+	_ = json.Unmarshal([]byte(target), &r)
+	return r
 }
 
 func (in *installer) prune(copies []Copy) error {
-	records, err := Names(in.Root, recordsDir, maxRecords)
+	names, err := Names(in.Root, recordsDir, maxRecords)
 	if err != nil {
 		return err
 	}
-	for _, record := range records {
-		installed, name := in.readRecord(path.Join(recordsDir, record))
-		if name == "" || slices.ContainsFunc(copies, func(c Copy) bool { return c.Name == name }) {
+	for _, name := range names {
+		r := in.readRecord(path.Join(recordsDir, name))
+		own := r.Name != "" && slices.ContainsFunc(copies, func(c Copy) bool { return c.Source == r.Source })
+		if !own || slices.ContainsFunc(copies, func(c Copy) bool { return c.Name == r.Name }) {
 			continue
 		}
-		if err := in.saveUnless(name, installed); err != nil {
+		if err := in.saveUnless(r.Name, r.Digest); err != nil {
 			return err
 		}
-		for _, remove := range []string{name, recordOf(name)} {
+		for _, remove := range []string{r.Name, recordOf(r.Name)} {
 			if err := in.Remove(remove); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
@@ -100,11 +112,28 @@ func (in *installer) prune(copies []Copy) error {
 	return nil
 }
 
-func (in *installer) install(c Copy) error {
-	installed, _ := in.readRecord(recordOf(c.Name))
-	if installed == digest(c.Data) {
+func (in *installer) install(c Copy) (err error) {
+	had, want := in.readRecord(recordOf(c.Name)), record{c.Name, digest(c.Data), c.Source, c.Mode, c.UID, c.GID}
+	switch {
+	case had.Digest != want.Digest:
+		err = in.store(c, had.Digest)
+	case had.Source != want.Source || had == want:
 		return nil
+	default:
+		err = in.setAttributes(c)
 	}
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(want)
+	if err != nil {
+		return err
+	}
+	return in.replace(recordOf(c.Name), func(temporary string) error { return in.Symlink(string(text), temporary) })
+}
+
+// store replaces a file whose last installed content has the given digest.
+func (in *installer) store(c Copy, installed string) error {
 	// An empty file may be the mount point of a read-only copy.
 	if err := in.saveUnless(c.Name, installed, digest(c.Data), digest(nil)); err != nil {
 		return err
@@ -112,10 +141,14 @@ func (in *installer) install(c Copy) error {
 	if err := in.makeDirs(path.Dir(c.Name), c); err != nil {
 		return err
 	}
-	if err := in.replace(c.Name, func(temporary string) error { return in.write(temporary, c) }); err != nil {
-		return err
+	return in.replace(c.Name, func(temporary string) error { return in.write(temporary, c) })
+}
+
+func (in *installer) setAttributes(c Copy) error {
+	if info, err := in.Lstat(c.Name); err != nil || !info.Mode().IsRegular() { // The container has removed or replaced it.
+		return nil
 	}
-	return in.replace(recordOf(c.Name), func(temporary string) error { return in.Symlink(digest(c.Data)+" "+c.Name, temporary) })
+	return errors.Join(in.Lchown(c.Name, int(c.UID), int(c.GID)), in.Chmod(c.Name, c.Mode))
 }
 
 // saveUnless moves a file to recordsDir, unless it is missing or its content has one of the given digests.

@@ -38,10 +38,26 @@ func TestInstall(t *testing.T) {
 	}
 }
 
+func TestInstallBesideAnotherSource(t *testing.T) {
+	dir, own, other := t.TempDir(), parseCopies("a=1"), parseCopies("b=1")
+	other[0].Source = "other"
+	for _, mode := range []os.FileMode{0o644, 0o755} {
+		own[0].Mode = mode
+		for _, copies := range [][]Copy{own, other} {
+			if _, err := Install(dir, copies, true); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if info, err := os.Stat(dir + "/a"); err != nil || info.Mode() != mode {
+			t.Errorf("file of the first source: %v, %v, want the mode %v", info, err, mode)
+		}
+	}
+}
+
 func parseCopies(text string) (copies []Copy) {
 	for word := range strings.FieldsSeq(text) {
 		name, content, _ := strings.Cut(word, "=")
-		copies = append(copies, Copy{name, []byte(content + "\n"), 0o644, uint32(os.Getuid()), uint32(os.Getgid())})
+		copies = append(copies, Copy{name, []byte(content + "\n"), 0o644, uint32(os.Getuid()), uint32(os.Getgid()), "app"})
 	}
 	return copies
 }
@@ -49,7 +65,7 @@ func parseCopies(text string) (copies []Copy) {
 func TestInstallStaysInItsDirectory(t *testing.T) {
 	for _, plant := range []string{
 		"ln -s .. sub", "ln -s .. " + recordsDir, "mkdir sub; ln -s ../../victim sub/victim",
-		"mkdir " + recordsDir + "; ln -s 'x ../victim' " + recordsDir + "/record",
+		"mkdir " + recordsDir + `; ln -s '{"Name": "../victim", "Source": "app"}' ` + recordsDir + "/record",
 	} {
 		outside := t.TempDir()
 		setup := "cd " + outside + "; echo kept >victim; mkdir dir; cd dir; " + plant

@@ -3,7 +3,7 @@ package images
 import (
 	"context"
 	"io"
-	"slices"
+	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -26,11 +26,14 @@ func (s Service) EnsureURL(
 	name, source := fetch.ImageName(url), fetch.Redact(url)
 	header := &argonv1.ImportImageRequest_Header{Name: name, Url: url, Source: source}
 	if fetch.IsCloudName(url) && a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
-		header.Name, header.Architecture = record.NameFrom(name+"-"+record.FormatEnum(a)), a
+		if usual, _ := findCloudImage(st, header); usual.GetArchitecture() != a {
+			header.Name, header.Architecture = record.NameFrom(name+"-"+record.FormatEnum(a)), a
+		}
 	}
 	for i := range st.Images.InProject() {
-		suits := header.GetArchitecture() == argonv1.Architecture_ARCHITECTURE_UNSPECIFIED || slices.Contains(i.GetArchitectures(), a)
-		if fetch.Redact(i.GetSource()) == source && fetch.IsRemote(url) && suits {
+		// The name of a cloud image can be the source of other builds and architectures too.
+		identifies := strings.Contains(url, "://") || i.GetMeta().GetName() == header.GetName() && fetch.IsCloudName(url)
+		if fetch.Redact(i.GetSource()) == source && identifies {
 			return i.GetMeta(), false, nil
 		}
 		if i.GetMeta().GetName() == header.GetName() {

@@ -71,9 +71,12 @@ func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) 
 	if is.Kind == "machine" {
 		return nil
 	}
-	paths = slices.DeleteFunc(slices.Clone(paths), func(p string) bool {
-		return slices.ContainsFunc(s.GetContainer().GetSecrets(), func(use *argonv1.SecretRef) bool { return use.GetPath() == p })
-	})
+	paths = slices.Clone(paths)
+	for _, use := range s.GetContainer().GetSecrets() {
+		if i := slices.Index(paths, use.GetPath()); i >= 0 { // A volume can have the same path.
+			paths = slices.Delete(paths, i, i+1)
+		}
+	}
 	for _, use := range s.GetShares() {
 		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
 			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: "+

@@ -13,19 +13,13 @@ import (
 // defaultPath is used if the image does not set PATH.
 const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// maxOOMScoreAdj is the highest value of oom_score_adj; see proc(5).
-const maxOOMScoreAdj = 1000
-
 // Process returns the OCI process specification for running e as the given container user.
 func Process(e Command, who specs.User, o *runopts.Options) *specs.Process {
 	p := &specs.Process{
 		Args: e.Args, Env: e.Env, Cwd: path.Join("/", e.WorkDir), User: who, Terminal: e.Terminal, NoNewPrivileges: o.NoNewPrivileges,
 		Capabilities: capabilitiesOf(who, o),
 		// Under memory pressure, the process is killed before the shim.
-		OOMScoreAdj: new(int),
-	}
-	if o.Burstable { // It is also killed before any workload that stays within its reservation.
-		*p.OOMScoreAdj = maxOOMScoreAdj
+		OOMScoreAdj: new(o.OOMScoreAdj),
 	}
 	p.Env = withDefault(p.Env, defaultPath)
 	if e.Terminal {

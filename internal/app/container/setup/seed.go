@@ -72,14 +72,15 @@ func (k *creator) installWithin(dir, target string) error {
 			copies = append(copies, k.copyOf(f, name))
 		}
 	}
-	if len(copies) == 0 { // The directory's copies belong to another container.
+	if len(copies) == 0 {
 		return nil
 	}
 	return k.install(dir, copies, true)
 }
 
 func (k *creator) copyOf(f container.File, name string) filetree.Copy {
-	return filetree.Copy{Name: name, Data: f.Data, Mode: f.Mode, UID: *cmp.Or(f.UID, &k.user.UID), GID: *cmp.Or(f.GID, &k.user.GID)}
+	uid, gid := cmp.Or(f.UID, &k.user.UID), cmp.Or(f.GID, &k.user.GID)
+	return filetree.Copy{Name: name, Data: f.Data, Mode: f.Mode, UID: *uid, GID: *gid, Source: f.App}
 }
 
 func (k *creator) install(dir string, copies []filetree.Copy, prune bool) error {
