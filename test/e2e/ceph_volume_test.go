@@ -58,7 +58,7 @@ func TestCephCatalogRestore(t *testing.T) {
 	waitServerReady(c.Cluster, s)
 
 	awaitAdvice(c.Cluster, s, "db", "16MiB")
-	c.fails("snapshot rollback db old", "does not exist")
+	c.fails("snapshot rollback db old", `has no snapshot "old"`)
 	c.succeeds("snapshot rollback db recovered-2", "")
 	if !bytes.Equal(content(t, c.Cluster, s, "db"), data) {
 		t.Error("the volume has lost data")
