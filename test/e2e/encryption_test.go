@@ -66,8 +66,7 @@ func TestEncryptedStore(t *testing.T) {
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
 	h := bootEncryptedHost(c, t, harness.Ceph)
-	h.Timeout *= 3
-	h.Run("argon server install --minimal --encrypt /dev/vdc --init --address " + h.Address + " && argon cluster set --lease 1m")
+	h.Run("argon server install --minimal --encrypt /dev/vdc && argon init --lease 1m --address " + h.Address)
 	h.Run("argon store create big --encrypt --disk e1:/dev/vdd")
 	h.await("argon store show big", "healthy")
 	h.await("argon disk ls", "ceph:big.*yes")

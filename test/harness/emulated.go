@@ -26,7 +26,7 @@ var (
 	ARM64  = System{"arm64", "bookworm"}
 	// KVM is built by test/guest/kvm-server.sh instead. It has systemd, and keeps its root file system across a reset.
 	KVM = System{"kvm", "trixie"}
-	// Ceph is like KVM, and also has Ceph's daemons.
+	// Ceph is like KVM, and also has Ceph's daemons. Its clock is slow, so it cannot join a cluster.
 	Ceph = System{"ceph", "trixie"}
 )
 
@@ -105,26 +105,25 @@ func newEmulatedHost(t testing.TB, s System, script string, files map[string]str
 	return h
 }
 
-// slowdown divides the clock rate of a host that has no network. Xen's tools have fixed
+// slowdown divides the clock rate of a host that is not in a cluster with others. The tools of Xen and Ceph have fixed
 // timeouts, which an emulator on a slow computer exceeds. QEMU's -icount would make nested guests hang.
 const slowdown = 4
 
-// Boot starts a host without a network. It needs libfaketime. See newEmulatedHost for files.
-func (s System) Boot(t testing.TB, files map[string]string) *EmulatedHost {
-	t.Helper()
-	h := newEmulatedHost(t, s, "", files)
+// slowClock applies slowdown from the next PowerOn. It needs libfaketime.
+func (h *EmulatedHost) slowClock() {
 	h.Timeout *= slowdown
 	h.command = append([]string{
 		"env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", fmt.Sprint("FAKETIME=+0 x", 1.0/slowdown),
 	}, h.command...)
+}
+
+// Boot starts a host without a network. See newEmulatedHost for files.
+func (s System) Boot(t testing.TB, files map[string]string) *EmulatedHost {
+	t.Helper()
+	h := newEmulatedHost(t, s, "", files)
+	h.slowClock()
 	h.PowerOn()
-	t.Cleanup(func() {
-		h.close()
-		// A killed process leaves libfaketime's shared memory behind.
-		for _, name := range []string{"faketime_shm_", "sem.faketime_sem_"} {
-			_ = os.Remove(fmt.Sprint("/dev/shm/", name, h.process.Pid))
-		}
-	})
+	t.Cleanup(h.close)
 	return h
 }
 
@@ -171,6 +170,9 @@ func (c *Cluster) AddServer(s System, n int, name, binary string, hardware ...st
 	h.command = append(h.command, "-netdev", "tap,id=n,script=no,downscript=no,ifname="+name,
 		"-device", fmt.Sprintf("virtio-net-pci,netdev=n,romfile=,mac=52:54:00:ee:00:%02x", n))
 	h.command = append(h.command, hardware...)
+	if s == Ceph {
+		h.slowClock()
+	}
 	h.PowerOn()
 	c.hosts = append(c.hosts, h)
 	return h
@@ -199,6 +201,10 @@ func (h *EmulatedHost) PowerOn() {
 	go func() {
 		defer close(exited)
 		_ = cmd.Wait()
+		// A killed process leaves libfaketime's shared memory behind.
+		for _, name := range []string{"faketime_shm_", "sem.faketime_sem_"} {
+			_ = os.Remove(fmt.Sprint("/dev/shm/", name, cmd.Process.Pid))
+		}
 	}()
 }
 
