@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
@@ -142,9 +143,7 @@ func (c Service) handOver(ctx context.Context, now *State, steps []Step) error {
 
 // awaitPortRelease waits until no instance of app publishes a port that another step needs.
 func (c Service) awaitPortRelease(ctx context.Context, app *catalogv1.App, steps []Step) error {
-	perInstance := appplan.UpdateDeadline(app.GetSpec()) + app.GetSpec().GetTemplate().GetStopTimeout().AsDuration()
-	instances := len(appplan.Slots(c.Env.CachedState(ctx), app)) + 1 // The update may start a surge instance.
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(instances)*perInstance)
+	ctx, cancel := context.WithTimeout(ctx, rolloutTimeout(c.Env.CachedState(ctx), app))
 	defer cancel()
 	taken := func(port *argonv1.PublishedPort) bool { return takesPort(steps, app, port) }
 	_, err := c.Env.Await(ctx, func(st *catalog.State) bool {
@@ -156,6 +155,32 @@ func (c Service) awaitPortRelease(ctx context.Context, app *catalogv1.App, steps
 		return true
 	})
 	return err
+}
+
+// awaitVolumeRelease waits while an outdated instance of an app has a volume that is about to be pruned.
+func (c Service) awaitVolumeRelease(ctx context.Context, name string) error {
+	holder := func(st *catalog.State) *catalogv1.App {
+		m := volumes.MachineUsing(st, catalog.NamedIn(&st.Volumes, resource.ProjectFrom(ctx), name))
+		return st.Apps.Get(m.GetInstanceOf().GetAppId())
+	}
+	st := c.Env.CachedState(ctx)
+	app := holder(st)
+	if app == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, rolloutTimeout(st, app))
+	defer cancel()
+	if _, err := c.Env.Await(ctx, func(st *catalog.State) bool { return holder(st) == nil }); err != nil {
+		return fmt.Errorf("wait for the old instances of app %s to release volume %s: %w", app.GetMeta().GetName(), name, err)
+	}
+	return nil
+}
+
+// rolloutTimeout returns how long an update may take to replace all instances of an app.
+func rolloutTimeout(st *catalog.State, app *catalogv1.App) time.Duration {
+	perInstance := appplan.UpdateDeadline(app.GetSpec()) + app.GetSpec().GetTemplate().GetStopTimeout().AsDuration()
+	instances := len(appplan.Slots(st, app)) + 1 // The update may start a surge instance.
+	return time.Duration(instances) * perInstance
 }
 
 // forgetInterim removes the revision that handOver created from an app's history, because a rollback to that

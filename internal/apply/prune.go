@@ -44,6 +44,11 @@ func (c Service) Prune(ctx context.Context, req *argonv1.PruneRequest) (*argonv1
 	if req.GetRevision() == 0 { // the labels must not change between the check and the removal
 		req.Revision = removal.GetRevision()
 	}
+	if target.Kind == catalog.KindVolume {
+		if err := c.awaitVolumeRelease(ctx, target.Name); err != nil {
+			return nil, err
+		}
+	}
 	kind := schema.Kind(kindNamed(target.Kind).resource)
 	_, err = mutate(ctx, c, c.Resources.DeleteResource, &argonv1.DeleteResourceRequest{
 		Kind: kind.GetName(), Name: target.Name, Revision: req.GetRevision(), Force: req.GetForce(),

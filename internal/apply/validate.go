@@ -101,6 +101,7 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 	for _, d := range documents {
 		have, exists := p.resources[d.Object]
 		if !exists {
+			warnings = append(warnings, d.defaultedLists()...)
 			continue
 		}
 		var different, unknown []string
@@ -128,6 +129,16 @@ func (p *State) ignoredFields(documents []*Document) (warnings []string) {
 		if len(unknown) > 0 {
 			const format = "%s exists, so these creation-only fields are neither compared nor applied: %s"
 			warnings = append(warnings, fmt.Sprintf(format, d, strings.Join(unknown, ", ")))
+		}
+	}
+	return warnings
+}
+
+// defaultedLists warns of the empty lists that the cluster fills in when it creates the resource.
+func (d *Document) defaultedLists() (warnings []string) {
+	for _, f := range schema.Fields(d.Request, schema.IsComputed) {
+		if f.IsList() && slices.Contains(d.leftToCluster, f.Path) {
+			warnings = append(warnings, fmt.Sprintf("%s gets the default %s, because the list in the file is empty", d, f.JSONName()))
 		}
 	}
 	return warnings

@@ -264,8 +264,7 @@ type guard struct {
 	// present requires only that the key exists, regardless of its revision and its possibly large
 	// value.
 	present bool
-	// emptyTo, if set, requires that no key exists from the guard's key up to this one, exclusively, except
-	// those that were created up to the revision.
+	// emptyTo, if set, requires that no key in the range [key, emptyTo) was created after the revision.
 	emptyTo string
 	// refused returns the error to report if this precondition fails. Its argument is the key's
 	// actual value, or nil if the key does not exist.

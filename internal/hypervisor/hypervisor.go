@@ -149,7 +149,7 @@ type Mount struct {
 	NoCopy bool
 	// SubPath is the directory of the volume to mount. Empty means its root.
 	SubPath string
-	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or lies in another mount.
+	// Optional is set for an image's VOLUME. The mount is omitted if its target is a file, or is inside another mount.
 	Optional bool
 }
 

@@ -31,7 +31,7 @@ type Request struct {
 	Format Format
 	// SHA256 is the expected hex digest of the file as supplied. If empty, it is not checked.
 	SHA256 string
-	// ChecksumsURL, if set, is the https URL of a list of checksums, one of which must be that of URL's file.
+	// ChecksumsURL, if set, is the https URL of a checksum list. The downloaded file must match an entry.
 	ChecksumsURL string
 	// Size is the length of Data in bytes, or 0 if unknown.
 	Size int64

@@ -86,6 +86,11 @@ func CallerName(st *catalog.State, serverID string, c Caller) string {
 	}
 }
 
+// CallerName is like the function CallerName, for the caller of a context.
+func (env *Env) CallerName(ctx context.Context) string {
+	return CallerName(env.View.State(), env.EntryServer(ctx), CallerFrom(ctx))
+}
+
 // EntryServer returns the ID of the server that first received the call.
 func (env *Env) EntryServer(ctx context.Context) string {
 	if by := CallerFrom(ctx).By; by != nil {

@@ -26,7 +26,7 @@ const (
 
 // BeginWatch counts a watch toward the caller's limit until end is called.
 func (env *Env) BeginWatch(ctx context.Context, open *peerlimit.Counter) (end func(), err error) {
-	user := CallerName(env.View.State(), env.EntryServer(ctx), CallerFrom(ctx))
+	user := env.CallerName(ctx)
 	if !open.Acquire(user, 1, MaxWatches) {
 		const advice = "close some console tabs or other clients"
 		return nil, Errorf(ReasonTooMany, "%s already has %d open watch streams: %s", user, MaxWatches, advice)

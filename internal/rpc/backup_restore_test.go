@@ -573,3 +573,29 @@ func TestRestoreCoversRulesOfOtherMachines(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedRestoreNamesItsLeftovers(t *testing.T) {
+	w := newBackupSite(t)
+	shop := w.root.in("shop")
+	shop.ok("CreateNetwork", `{"name": "back"}`)
+	w.addMachine(shop, `"networks": [{"networkId": "back"}]`)
+	w.run(shop, "CreateBackup", `{"name": "machine/db"}`)
+	w.root.ok("UpdateProject", `{"name": "lab", "spec": {"quota": {"storageBytes": 1}}}`)
+	w.root.in("lab").ok("RestoreBackup", `{"name": "machine/shop/db"}`)
+	w.runJobs("kept: network back")
+}
+
+func TestTargetKeepsServingItsUsers(t *testing.T) {
+	w := newBackupSite(t)
+	w.root.create("backup-policy", "p", `{"schedule": "@yearly", "keep": {"last": 1}}`)
+	appendOnly := resourceField("backup-target", `"name": "t"`, `{"appendOnly": true}`)
+	w.root.fails("pause backup policy p", "UpdateResource", "{%s}", appendOnly)
+	w.root.ok("DeleteResource", `{"kind": "backup-policy", "name": "p"}`)
+	w.root.ok("UpdateResource", "{%s}", appendOnly)
+
+	w.addVolume("data")
+	v := proto.CloneOf(catalog.Named(&w.current("shop").Volumes, "data"))
+	v.Restore = &argonv1.VolumeRestore{Target: "t"}
+	w.must(w.store.Volumes.Put(t.Context(), v))
+	w.root.fails("live restore of volume data", "DeleteResource", `{"kind": "backup-target", "name": "t"}`)
+}

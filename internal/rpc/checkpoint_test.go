@@ -458,8 +458,8 @@ func TestResumeDropsUnreachableShare(t *testing.T) {
 	w := checkpointed(t)
 	w.machine(func(m *catalogv1.Machine) { m.Spec.Shares = []*argonv1.ShareMount{{Name: "files"}} })
 	res, err := call(t, w.machines.ResumeMachine, &argonv1.ResumeMachineRequest{Name: "web", Checkpoint: "then"})
-	if got := res.GetMachine().GetSpec().GetShares(); err != nil || len(got) > 0 {
-		t.Errorf("got %v, %v; want no shares", got, err)
+	if got := res.GetMachine().GetSpec().GetShares(); err != nil || len(got) > 0 || len(res.GetWarnings()) != 1 {
+		t.Errorf("got %v, %v; want no shares, and a warning", res, err)
 	}
 }
 
@@ -473,5 +473,25 @@ func TestMemoryVolumeCannotBeProtected(t *testing.T) {
 	protect := &client.Change{Name: v.GetMeta().GetName(), DeletionProtection: proto.Bool(true)}
 	if _, err := client.Set[*argonv1.Volume](t.Context(), w.client, protect); reasonOf(err) != resource.ReasonInUse {
 		t.Errorf("error = %v, want a refusal", err)
+	}
+}
+
+func TestSuspendRaisesTheGeneration(t *testing.T) {
+	w := withRunning(t)
+	w.completeCheckpoints()
+	var before, after int64
+	w.machine(func(m *catalogv1.Machine) { before = int64(m.GetMeta().GetGeneration()) })
+	ctx, cancel := context.WithCancel(t.Context())
+	var suspending sync.WaitGroup
+	suspending.Go(func() { _, _ = w.machines.SuspendMachine(ctx, &argonv1.SuspendMachineRequest{Name: "web"}) })
+	_, err := w.env.Await(ctx, func(st *catalog.State) bool {
+		m := catalog.Named(&st.Machines, "web")
+		after = int64(m.GetMeta().GetGeneration())
+		return record.ToSuspend(m)
+	})
+	cancel()
+	suspending.Wait()
+	if err != nil || after <= before {
+		t.Errorf("the generation went from %d to %d: %v", before, after, err)
 	}
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"testing"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
@@ -64,5 +65,16 @@ func TestErrorsDoNotRevealDevicePools(t *testing.T) {
 	w.root.create("device-pool", "hidden", `{"pciIds": ["10de:2204"]}`)
 	for _, pool := range []string{"hidden", "missing"} {
 		editor.fails("has not granted", "CreateMachine", `{"name": "a", "spec": {"devicePools": [%q]}}`, pool)
+	}
+}
+
+func TestTenantSeesThatDevicePoolIsReady(t *testing.T) {
+	w := newTenants(t)
+	w.server("A", func(s *argonv1.Server) {
+		s.Inventory = &argonv1.HostInventory{Devices: []*argonv1.HostDevice{{Address: "0000:01:00.0", Id: "10de:2204"}}}
+	})
+	w.root.create("device-pool", "gpu", `{"pciIds": ["10de:2204"], "projects": ["shop"]}`)
+	if res := w.member("editor", authz.Editor, "shop").ok("ListResources", `{"kind": "device-pool"}`); res.has("no usable device") {
+		t.Errorf("got %s, want a pool that is ready", res)
 	}
 }

@@ -165,7 +165,7 @@ func reasonOf(err error) argonv1.ErrorReason {
 
 // checkNetworkChanges makes a stopped machine leave all its networks and rejoin them. It checks
 // that leaving a network releases the machine's address in that network. It also checks that a
-// change to the machine's network list preserves its address in any network that stays on the list.
+// change to the machine's network list preserves its addresses in any network that stays on the list.
 func (w *fixture) checkNetworkChanges(was *catalogv1.Machine, stays string) {
 	w.t.Helper()
 	set := func(networks ...string) (*catalogv1.Machine, error) {
@@ -175,7 +175,7 @@ func (w *fixture) checkNetworkChanges(was *catalogv1.Machine, stays string) {
 	left, err := set("free")
 	w.must(err)
 	has, had := left.GetSpec().GetNetworks(), was.GetSpec().GetNetworks()
-	if len(has) != 1 || has[0].GetNetworkId() != stays || has[0].GetAddresses()[0] != had[1].GetAddresses()[0] || has[0].GetMac() != had[0].GetMac() {
+	if len(has) != 1 || has[0].GetNetworkId() != stays || has[0].GetAddresses()[0] != had[1].GetAddresses()[0] || has[0].GetMac() != had[1].GetMac() {
 		w.t.Errorf("NICs after leaving all but one network = %v, were %v", has, had)
 	}
 	_, err = w.create(machineInNetworks("second", "small=192.168.7.4"))

@@ -93,6 +93,12 @@ func TestSetAppReplicas(t *testing.T) {
 	w.must(err)
 	spec := made.GetResource().GetApp().GetSpec()
 	spec.Volumes[0].Replicas = 1
+	w.updateVolume("bus-default", func(v *catalogv1.Volume) { v.Move = &argonv1.VolumeMove{Store: "big"} })
+	_, err = client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "default", Fields: client.WholeSpec(), Spec: spec})
+	if err == nil {
+		t.Error("the replica count has changed during a move")
+	}
+	w.updateVolume("bus-default", func(v *catalogv1.Volume) { v.Move = nil })
 	res, err := client.Set[*argonv1.App](t.Context(), w.client, &client.Change{Name: "default", Fields: client.WholeSpec(), Spec: spec})
 	w.must(err)
 	if w.wantReplicas(1, "bus-default"); res.GetResource().GetApp().GetStatus().GetRevision() != 1 {

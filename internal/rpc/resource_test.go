@@ -19,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -531,6 +532,28 @@ func TestPruneInAProjectSparesTheCluster(t *testing.T) {
 		if plan := w.root.in(project).ok("PlanApply", `{"delete": true, "pruneSelector": {"a": "b"}}`); plan.has("staff") != want {
 			t.Errorf("in project %s: %s", project, plan)
 		}
+	}
+}
+
+func TestPruneWaitsForOldInstances(t *testing.T) {
+	w := newTenants(t)
+	volume := resourceField("volume", `"name": "v", "labels": {"a": "b"}`, `{"sizeBytes": 1048576}`)
+	id := w.root.ok("CreateResource", "{%s}", volume).get("id")
+	old := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "a-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "a", Number: 1},
+		Spec: &argonv1.MachineSpec{VolumeIds: []string{id}, Container: &argonv1.Container{}},
+	}
+	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "a"}, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{}}}
+	w.must(w.store.Txn().CreateUnchecked(app).CreateUnchecked(old).Commit(t.Context()))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	direct := func(ctx context.Context, _ proto.Message, run func(context.Context) (any, error)) error {
+		_, err := run(ctx)
+		return err
+	}
+	req := &argonv1.PruneRequest{Delete: true, Selector: map[string]string{"a": "b"}, Kind: "volume", Name: "v"}
+	if _, err := apply.NewService(w.env, nil, direct).Prune(ctx, req); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want a wait for the instance", err)
 	}
 }
 

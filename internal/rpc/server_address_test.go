@@ -47,7 +47,9 @@ func TestSetServer(t *testing.T) {
 		_, err := w.servers.SetServer(t.Context(), &argonv1.SetServerRequest{Name: c.name, Address: c.address, DataAddress: c.data})
 		wantError(t, err, c.want, c.says)
 	}
-	_, err := w.servers.DiscoverServers(t.Context(), &argonv1.DiscoverServersRequest{})
+	_, err := w.servers.SetServer(t.Context(), &argonv1.SetServerRequest{Name: "a", Address: "192.0.2.7", RemoveLabels: []string{"k"}})
+	wantError(t, err, connect.CodeInvalidArgument, "specify exactly one of address")
+	_, err = w.servers.DiscoverServers(t.Context(), &argonv1.DiscoverServersRequest{})
 	wantError(t, err, connect.CodeInvalidArgument, "another server")
 	_, err = w.servers.DiscoverServers(t.Context(), &argonv1.DiscoverServersRequest{Addresses: []string{"192.0.2.7"}})
 	wantError(t, err, connect.CodeUnavailable, "no server responded")

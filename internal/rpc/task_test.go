@@ -247,3 +247,21 @@ func TestBackupJobIsATask(t *testing.T) {
 		t.Errorf("got %s, want a canceled job", job)
 	}
 }
+
+// After a restore of the catalog, the target of a move may have the only copy.
+func TestMoveIsNotCanceledDuringRecovery(t *testing.T) {
+	w := newTaskFixture(t)
+	v := &catalogv1.Volume{
+		Meta: &argonv1.Meta{Id: "V", Name: "db"}, Move: &argonv1.VolumeMove{Store: "big"}, Recovery: &catalogv1.VolumeRecovery{},
+	}
+	task := &argonv1.Task{
+		Meta: &argonv1.Meta{Id: "T", Name: "t"}, State: argonv1.TaskState_TASK_STATE_RUNNING, Cancelable: true,
+		Procedure: argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume",
+		Kind:      catalog.KindVolume, SubjectId: "V", Attempt: "big",
+	}
+	w.must(w.store.Txn().CreateUnchecked(v).Commit(t.Context()))
+	w.must(w.store.Tasks.Create(t.Context(), task))
+	if err := w.cancelTask(task); reasonOf(err) != resource.ReasonBusy {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}

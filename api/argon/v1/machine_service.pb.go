@@ -1066,6 +1066,7 @@ func (x *ResumeMachineRequest) GetRevision() int64 {
 type ResumeMachineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Machine       *Machine               `protobuf:"bytes,1,opt,name=machine,proto3" json:"machine,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1103,6 +1104,13 @@ func (*ResumeMachineResponse) Descriptor() ([]byte, []int) {
 func (x *ResumeMachineResponse) GetMachine() *Machine {
 	if x != nil {
 		return x.Machine
+	}
+	return nil
+}
+
+func (x *ResumeMachineResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -2981,9 +2989,10 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"checkpoint\x18\x02 \x01(\tR\n" +
 	"checkpoint\x12\x16\n" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x03R\brevision\"D\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"`\n" +
 	"\x15ResumeMachineResponse\x12+\n" +
-	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\"w\n" +
+	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineR\amachine\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"w\n" +
 	"\x13CloneMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +

@@ -71,7 +71,9 @@ func (k *shimState) handle(l link.Conn) {
 	case opStop:
 		err = k.stop(r.Grace)
 	case opGrow:
-		err = k.helper.grow(r.Volume, r.Bytes)
+		if err = k.helper.grow(r.Volume, r.Bytes); err != nil && k.sleep(containerExitDelay) {
+			return // the client reports the container's exit instead
+		}
 	case opSync:
 		err = k.helper.sync()
 	case opFiles:

@@ -338,7 +338,10 @@ func (g *guest) ReloadSecrets(ctx context.Context, signal string) error {
 
 // GrowDisk implements hypervisor.Grower.
 func (g *guest) GrowDisk(ctx context.Context, d hypervisor.Disk, bytes int64) error {
-	return g.Grow(ctx, d.Socket, bytes)
+	if err := g.Grow(ctx, d.Socket, bytes); !errors.Is(err, container.ErrEnded) {
+		return err
+	}
+	return nil // The next start mounts the volume at its new size.
 }
 
 // syncTimeout bounds the wait for a container's buffered writes before a snapshot.

@@ -18,7 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/machine"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
-	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
 )
 
 func restoreCommand(sess *session.Session) *cobra.Command {
@@ -67,7 +66,7 @@ func awaitStart(ctx context.Context, sess *session.Session, subject *argonv1.Bac
 	switch subject.GetKind() {
 	case catalog.KindMachine:
 		return machine.AwaitStart(ctx, sess, c, subject.GetName(), wait)
-	case catalog.KindApp, backupplan.KindShare:
+	case catalog.KindApp, catalog.KindShare:
 		return app.AwaitStart(ctx, sess, c, subject.GetName(), wait)
 	}
 	return nil

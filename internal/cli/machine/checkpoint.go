@@ -85,9 +85,11 @@ checkpoint is verified before anything is changed.`,
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		req.Name = args[0]
-		if _, err := session.CallWithProgress(ctx, sess, "resuming machine "+req.GetName(), c.Machines.ResumeMachine, req); err != nil {
+		res, err := session.CallWithProgress(ctx, sess, "resuming machine "+req.GetName(), c.Machines.ResumeMachine, req)
+		if err != nil {
 			return err
 		}
+		sess.Warn(res.GetWarnings())
 		return waitAndPrint(ctx, sess, c, req.GetName(), wait, UntilRunning(), *f)
 	})
 	return cmd

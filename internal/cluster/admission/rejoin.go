@@ -32,7 +32,7 @@ func previousRecord(req *argonv1.AdmitRequest, tok *argonv1.Token, c *argonv1.Cl
 		return nil, err
 	}
 	// The catalog does not know a CA that a rotation or another restore created after it was saved. Nor can it distinguish a
-	// server that joined later from one that was removed. The holder of a token for the vote role gains nothing by lying.
+	// server that joined later from one that was removed. A false claim adds no rights to a token for the vote role.
 	proven := verified && slices.ContainsFunc(servers, func(s *argonv1.Server) bool { return s.GetMeta().GetId() == who.ID })
 	if !proven && len(tok.GetRoles()) > 0 && !slices.Contains(tok.GetRoles(), record.RoleVote) {
 		return nil, fmt.Errorf("%w: the catalog does not know the server or its CA, so the token must allow the vote role", ErrToken)

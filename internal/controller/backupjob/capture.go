@@ -92,7 +92,7 @@ func (j *job) capture(ctx context.Context) (*capture, error) {
 		return nil, err
 	}
 	// Checkpoints and CephFS snapshots are requested by the subject's name.
-	ctx = resource.Pin(ctx, backupplan.RecordKind(j.spec.GetSubject()), c.Meta)
+	ctx = resource.Pin(ctx, catalog.StoredAs(j.spec.GetSubject().GetKind()), c.Meta)
 	if c.App.GetSubvolume() != nil {
 		return c, j.snapshotFiles(ctx, c)
 	}

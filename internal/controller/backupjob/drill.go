@@ -49,7 +49,7 @@ func (j *job) drill(ctx context.Context) (string, error) {
 	err = j.restoreEntries(ctx, func(r *restoreJob) error {
 		j.meter.set("waiting for the workloads to start", 0, 0)
 		deadline := time.Now().Add(j.spec.GetStartTimeout().AsDuration())
-		workloads := ofKinds(r.entries, catalog.KindMachine, catalog.KindApp, backupplan.KindShare)
+		workloads := ofKinds(r.entries, catalog.KindMachine, catalog.KindApp, catalog.KindShare)
 		return r.forEach(ctx, workloads, func(e *restorer, ctx context.Context) error { return e.awaitStart(ctx, deadline) })
 	})
 	if err != nil {

@@ -58,6 +58,8 @@ type restorer struct {
 	to *argonv1.BackupSubject
 	// names maps the references in the definition to the objects in this cluster.
 	names map[resource.Object]string
+	// created lists the dependencies that this attempt has created. They outlive a failure.
+	created []string
 	// copied is the number of bytes that have been reported as progress.
 	copied int64
 }
@@ -211,10 +213,10 @@ func checkDefinition(kind string, d *catalogv1.BackupDefinition) error {
 		catalog.KindVolume:  len(d.GetVolumes()) == 1 && d.GetMachine() == nil && d.GetApp() == nil && d.GetCheckpoint() == nil,
 		catalog.KindMachine: d.GetMachine().GetMeta() != nil && d.GetMachine().GetSpec() != nil &&
 			d.GetApp() == nil && len(d.GetVolumes()) > 0,
-		catalog.KindApp:      isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
-		backupplan.KindShare: isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
+		catalog.KindApp:   isApp && !record.IsShare(d.GetApp()) && record.ServerMount(d.GetApp().GetSpec().GetTemplate()) == nil,
+		catalog.KindShare: isApp && record.IsShare(d.GetApp()) && len(d.GetApp().GetSpec().GetVolumes()) == 1,
 	}[kind]
-	if !valid || d.GetApp().GetSubvolume() != nil && (kind != backupplan.KindShare || len(d.GetVolumes()) > 0) {
+	if !valid || d.GetApp().GetSubvolume() != nil && (kind != catalog.KindShare || len(d.GetVolumes()) > 0) {
 		return resource.Errorf(resource.ReasonDamaged, "the backup does not define a valid %.20s", kind)
 	}
 	return nil
@@ -267,7 +269,7 @@ func (r *restorer) restore(ctx context.Context) error {
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
-			return err
+			return r.withLeftovers(err)
 		}
 	}
 	return nil

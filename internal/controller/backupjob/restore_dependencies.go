@@ -43,6 +43,23 @@ func (r *restorer) createDependencies(ctx context.Context) error {
 	return eachWithState(ctx, r.Env, d.GetSecrets(), r.createSecret)
 }
 
+// withLeftovers adds the dependencies that a failed restore leaves to its error. Other workloads may already use them, so
+// they are not removed.
+func (r *restorer) withLeftovers(err error) error {
+	if len(r.created) == 0 || r.isDrill() {
+		return err
+	}
+	return fmt.Errorf("%w; created for the workload, and kept: %s", err, strings.Join(r.created, ", "))
+}
+
+// noteCreation records a dependency for withLeftovers, unless its creation has failed. It returns err.
+func (r *restorer) noteCreation(kind, name string, err error) error {
+	if err == nil {
+		r.created = append(r.created, resource.Object{Kind: kind, Name: name}.String())
+	}
+	return err
+}
+
 // eachWithState calls create for each record, with a state that shows the results of the earlier calls.
 func eachWithState[R any](
 	ctx context.Context, env *resource.Env, records []R, create func(context.Context, *catalog.State, R) error,
@@ -78,7 +95,7 @@ func findNetwork(st *catalog.State, saved *catalogv1.Network) *catalogv1.Network
 // createNetwork creates a network with its firewall rules, unless the project has one of that name.
 func (r *restorer) createNetwork(ctx context.Context, st *catalog.State, saved *catalogv1.Network) (err error) {
 	if findNetwork(st, saved) == nil {
-		if err := r.newNetwork(ctx, saved); err != nil {
+		if err := r.noteCreation(catalog.KindNetwork, saved.GetMeta().GetName(), r.newNetwork(ctx, saved)); err != nil {
 			return resource.PrefixError("create a network for the workload", err)
 		}
 		if st, err = r.CurrentState(ctx); err != nil {
@@ -155,10 +172,11 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ca
 		return fmt.Errorf("restore image %s: %w", name, err)
 	}
 	staged.App.Tags = nil // An old image must not take the tags of a newer one.
-	return images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{
+	err = images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{
 		Name: name, Source: "backup " + r.backup.GetId(),
 		Automatic: saved.GetAutomatic() && !saved.GetMeta().GetDeletionProtection(),
 	}, staged)
+	return r.noteCreation(catalog.KindImage, name, err)
 }
 
 // createSecret makes a secret's saved value available. If the secret has changed since, the value gets
@@ -175,7 +193,7 @@ func (r *restorer) createSecret(ctx context.Context, st *catalog.State, saved *c
 			if name == original {
 				meta.Labels = saved.GetMeta().GetLabels()
 			}
-			return r.createResource(ctx, secrets.Kind(), secrets.New(meta, saved.GetValue()))
+			return r.noteCreation(catalog.KindSecret, name, r.createResource(ctx, secrets.Kind(), secrets.New(meta, saved.GetValue())))
 		}
 		if value, err := r.Secrets.Open(ctx, s, secret.Latest(s)); err == nil && bytes.Equal(value, saved.GetValue()) {
 			return nil

@@ -21,7 +21,7 @@ func ofKinds(entries []*restorer, kinds ...string) []*restorer {
 // inStages divides entries into stages, so that each entry requires only entries of earlier stages.
 // The entries of a dependency cycle, and their dependents, share the last stage.
 func inStages(entries []*restorer) [][]*restorer {
-	stages := [][]*restorer{ofKinds(entries, catalog.KindCluster), ofKinds(entries, backupplan.KindShare, catalog.KindVolume)}
+	stages := [][]*restorer{ofKinds(entries, catalog.KindCluster), ofKinds(entries, catalog.KindShare, catalog.KindVolume)}
 	pending := ofKinds(entries, catalog.KindMachine, catalog.KindApp)
 	for len(pending) > 0 {
 		var ready, blocked []*restorer

@@ -34,7 +34,7 @@ func (r *restorer) volumeName(name string) string {
 	switch {
 	case from == to:
 		return name
-	case r.to.GetKind() == backupplan.KindShare:
+	case r.to.GetKind() == catalog.KindShare:
 		return sharerecord.VolumeName(to)
 	}
 	// For a subject web, the volumes data and web-data would otherwise both become web2-data.
@@ -132,7 +132,7 @@ func (r *restorer) storageFor(st *catalog.State, saved *catalogv1.Volume) (_ *ar
 	name, store := saved.GetMeta().GetName(), cmp.Or(r.options.GetStore(), driver.StoreName(saved))
 	_, external := driver.Engine(store)
 	if external != "" && catalog.Named(&st.Stores, external) == nil ||
-		store != driver.MirrorName && r.to.GetKind() == backupplan.KindShare {
+		store != driver.MirrorName && r.to.GetKind() == catalog.KindShare {
 		r.notef("volume %s cannot be in store %s, and is restored to the mirror", name, store)
 		store = driver.MirrorName
 	}

@@ -195,7 +195,7 @@ func (in *installer) makeDirs(dir string, owner Copy) error {
 	return errors.Join(in.Lchown(dir, int(owner.UID), int(owner.GID)), in.syncDir(path.Dir(dir)))
 }
 
-// replace durably replaces a file by the one that create makes.
+// replace calls create to write a temporary file, and durably renames that file to name.
 func (in *installer) replace(name string, create func(temporary string) error) error {
 	temporary := path.Join(recordsDir, rand.Text())
 	defer in.Remove(temporary)

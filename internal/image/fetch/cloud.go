@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -18,7 +19,12 @@ import (
 const maxCloudImages, maxCloudURL = 64, 512
 
 //go:embed cloud-images.txt
-var defaultCloudImages string
+var defaultList string
+
+var defaultCloudImages = sync.OnceValue(func() []*argonv1.CloudImage {
+	list, _ := ParseCloudImages(defaultList) // A test checks it.
+	return list
+})
 
 var cloudName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,23}:[a-z0-9][a-z0-9.-]{0,23}$`)
 
@@ -28,13 +34,12 @@ func IsCloudName(text string) bool { return cloudName.MatchString(text) }
 // IsRemote reports whether the source of a disk image is something that a server downloads.
 func IsRemote(source string) bool { return strings.Contains(source, "://") || IsCloudName(source) }
 
-// CloudImages returns the cluster's list of cloud images.
+// CloudImages returns the cluster's list of cloud images. The caller must not modify it.
 func CloudImages(s *argonv1.Settings) []*argonv1.CloudImage {
 	if len(s.GetCloudImages()) > 0 {
 		return s.GetCloudImages()
 	}
-	list, _ := ParseCloudImages(defaultCloudImages) // A test checks it.
-	return list
+	return defaultCloudImages()
 }
 
 // CloudNames returns the names in a list, without duplicates.

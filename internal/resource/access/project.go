@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
@@ -31,9 +29,6 @@ func keyOf(p record.Named) string { return record.ProjectKey(p.GetMeta().GetName
 func planProject(ctx context.Context, w standard.Write, old, p *catalogv1.Project) error {
 	spec := p.GetSpec()
 	spec.HostAccess, spec.NetworkIds = distinct(spec.GetHostAccess()), distinct(spec.GetNetworkIds())
-	if proto.Size(spec.GetQuota()) == 0 {
-		spec.Quota = nil
-	}
 	if err := checkSharedNetworks(w.State, old, p); err != nil {
 		return err
 	}

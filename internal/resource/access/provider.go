@@ -58,9 +58,13 @@ func (s Service) SetIdentityProvider(
 	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, next := st.Cluster.GetIdentityProvider(), st.Clone()
 		next.Cluster = &argonv1.Cluster{IdentityProvider: settings}
-		switch admins := clusterAdmins(st); {
-		case len(admins) > 0 && len(clusterAdmins(next)) == 0:
+		if admins := clusterAdmins(st); len(admins) > 0 && len(clusterAdmins(next)) == 0 {
 			return errLastAdmin(admins[0])
+		}
+		if _, err := txn.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.IdentityProvider = settings }); err != nil {
+			return resource.QuorumError(ctx, err)
+		}
+		switch {
 		case req.GetClientSecret() != "":
 			return secrets.PutInternal(ctx, s.Env.Secrets, st, txn, clientSecretName, []byte(req.GetClientSecret()), s.Env.Now())
 		case old.GetIssuer() != settings.GetIssuer() || old.GetClientId() != settings.GetClientId():
@@ -70,9 +74,6 @@ func (s Service) SetIdentityProvider(
 	})
 	if err != nil {
 		return nil, err
-	}
-	if _, err := s.Env.Store.ChangeCluster(ctx, func(c *argonv1.Cluster) { c.IdentityProvider = settings }); err != nil {
-		return nil, resource.QuorumError(ctx, err)
 	}
 	_, err = s.Env.CurrentState(ctx) // Wait until this server enforces the change.
 	return &argonv1.SetIdentityProviderResponse{Provider: settings}, err

@@ -113,7 +113,7 @@ func deleteUser(ctx context.Context, w standard.Write, u *catalogv1.User) error 
 		if c.GetUserId() == u.GetMeta().GetId() && c.GetRevoked() == nil {
 			c = proto.CloneOf(c)
 			c.Revoked = timestamppb.New(w.Env.Now())
-			c.RevokedBy = resource.CallerName(w.State, w.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+			c.RevokedBy = w.Env.CallerName(ctx)
 			w.Txn.Put(c)
 		}
 	}

@@ -14,12 +14,11 @@ import (
 
 const maxHookBytes = 16 << 10
 
-// checkBackupHooks validates an app's backup hooks, and drops an empty message.
+// checkBackupHooks validates an app's backup hooks.
 func checkBackupHooks(st *catalog.State, app *catalogv1.App) error {
 	is, hooks := resourceOf(app), app.GetSpec().GetBackupHooks()
 	switch {
 	case proto.Size(hooks) == 0:
-		app.Spec.BackupHooks = nil
 	case tenancy.IsBuiltIn(app.GetSpec().GetTemplate()):
 		return resource.Invalidf("%s is part of Argon and cannot have backup hooks", is)
 	case len(hooks.GetBefore())+len(hooks.GetAfter()) == 0:

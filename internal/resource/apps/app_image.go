@@ -22,7 +22,7 @@ func guardImage(st *catalog.State, app *catalogv1.App, txn *catalog.Txn) {
 	id := app.GetSpec().GetTemplate().GetContainer().GetImageId()
 	had := catalog.RevisionImages(st.Apps.Get(app.GetMeta().GetId()))
 	if i := st.Images.Get(id); i.GetAutomatic() && !slices.Contains(had, id) {
-		txn.Touch(proto.CloneOf(i))
+		txn.Touch(i)
 	}
 }
 

@@ -94,12 +94,12 @@ func warnOfReplicas(w standard.Write, old, app *catalogv1.App) {
 	}
 }
 
-func expand(_ context.Context, w standard.Write, old, app *catalogv1.App) (err error) {
+func expand(ctx context.Context, w standard.Write, old, app *catalogv1.App) (err error) {
 	switch {
 	case old == nil:
 		err = planCreation(w.State, app)
 	case w.Sets(old, app, schema.SpecPath):
-		err = PlanUpdate(w, old, app)
+		err = PlanUpdate(ctx, w, old, app)
 	}
 	warnOfReplicas(w, old, app)
 	w.Report.Warnings = append(w.Report.Warnings, imageWarnings(w.State, old, app)...)
@@ -122,7 +122,7 @@ func planCreation(st *catalog.State, app *catalogv1.App) error {
 }
 
 // PlanUpdate validates an app's new spec, starts its rollout, and passes new replica counts on to its volumes.
-func PlanUpdate(w standard.Write, old, app *catalogv1.App) error {
+func PlanUpdate(ctx context.Context, w standard.Write, old, app *catalogv1.App) error {
 	if err := checkVolumeChanges(w.State, old, app.GetSpec()); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func PlanUpdate(w standard.Write, old, app *catalogv1.App) error {
 	if err := applySpec(w.State, app, spec, timestamppb.New(w.Env.Now())); err != nil {
 		return err
 	}
-	return volumes.SetAppReplicas(w.State, w.Txn, old, app)
+	return volumes.SetAppReplicas(ctx, w, old, app)
 }
 
 // planDeletion marks an app and its instances for removal. The app's volumes are kept.

@@ -20,10 +20,6 @@ const maxTenantJobs = 32
 // Jobs implements the operations on backup jobs.
 type Jobs struct{ Env *resource.Env }
 
-func callerName(ctx context.Context, env *resource.Env) string {
-	return resource.CallerName(env.View.State(), env.EntryServer(ctx), resource.CallerFrom(ctx))
-}
-
 // submit queues a job on behalf of the caller.
 func submit(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget, j *argonv1.BackupJob) (*argonv1.BackupJob, error) {
 	j.Target = t.GetMeta().GetName()
@@ -33,7 +29,7 @@ func submit(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget, j
 			return resource.NotFound(catalog.KindBackupTarget, j.GetTarget())
 		}
 		j.Restricted = !resource.IsClusterAdmin(ctx, st)
-		txn.Touch(proto.CloneOf(current)).Create(backupplan.NewJob(j, callerName(ctx, env), env.Now()))
+		txn.Touch(current).Create(backupplan.NewJob(j, env.CallerName(ctx), env.Now()))
 		return checkAdmissible(st, j)
 	})
 }

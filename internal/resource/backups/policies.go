@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -30,9 +29,6 @@ func PolicyKind() standard.Kind {
 }
 
 func defaultPolicy(ctx context.Context, st *catalog.State, p *catalogv1.BackupPolicy) error {
-	if proto.Size(p.GetSpec().GetKeep()) == 0 {
-		p.Spec.Keep = nil
-	}
 	if p.GetSpec().GetTarget() != "" {
 		return nil
 	}
@@ -57,11 +53,16 @@ func planPolicy(_ context.Context, w standard.Write, old, p *catalogv1.BackupPol
 	if was.GetSchedule() != spec.GetSchedule() || was.GetTimeZone() != spec.GetTimeZone() || resumed {
 		p.Scheduled = timestamppb.New(w.Env.Now())
 	}
+	target := catalog.Named(&w.State.BackupTargets, spec.GetTarget())
+	w.Txn.Touch(target) // This conflicts with a concurrent change of the target's mode.
+	return checkAllows(target, spec)
+}
+
+// checkAllows returns an error if a target's mode forbids what a policy does.
+func checkAllows(target *catalogv1.BackupTarget, spec *argonv1.BackupPolicySpec) error {
 	if spec.GetPaused() {
 		return nil
 	}
-	target := catalog.Named(&w.State.BackupTargets, spec.GetTarget())
-	w.Txn.Touch(target) // This conflicts with a concurrent change of the target's mode.
 	if err := checkDeletable(target); err != nil && spec.GetKeep() != nil {
 		return resource.PrefixError("the policy cannot have retention rules", err)
 	}
@@ -121,7 +122,7 @@ func (s Policies) RunBackupPolicy(ctx context.Context, req *argonv1.RunBackupPol
 	if p == nil {
 		return nil, resource.NotFound(catalog.KindBackupPolicy, req.GetName())
 	}
-	jobs, err := StartJobs(ctx, s.Env, st, backupplan.PolicyJobs(st, p), callerName(ctx, s.Env))
+	jobs, err := StartJobs(ctx, s.Env, st, backupplan.PolicyJobs(st, p), s.Env.CallerName(ctx))
 	return &argonv1.RunBackupPolicyResponse{Jobs: jobs}, err
 }
 

@@ -75,6 +75,14 @@ func planTarget(ctx context.Context, w standard.Write, old, t *catalogv1.BackupT
 	if old == nil {
 		return addTarget(ctx, w, t, given)
 	}
+	for _, p := range resource.SortByName(w.State.BackupPolicies.Values()) {
+		if p.GetSpec().GetTarget() != t.GetMeta().GetName() || checkAllows(old, p.GetSpec()) != nil {
+			continue
+		}
+		if err := checkAllows(t, p.GetSpec()); err != nil {
+			return resource.PrefixError("first change or pause backup policy "+p.GetMeta().GetName(), err)
+		}
+	}
 	return changeTarget(ctx, w, old, t, given)
 }
 
@@ -144,6 +152,12 @@ func deleteTarget(_ context.Context, w standard.Write, t *catalogv1.BackupTarget
 		if j.GetTarget() == t.GetMeta().GetName() && record.JobActive(j) {
 			const busy = "backup target %s is in use by job %s: wait for the job, or cancel it"
 			return resource.Errorf(resource.ReasonInUse, busy, j.GetTarget(), j.GetMeta().GetName())
+		}
+	}
+	for v := range w.State.Volumes.Values() { // A live restore outlasts a failed job.
+		if v.GetRestore().GetTarget() == t.GetMeta().GetName() && !v.GetRemoving() {
+			const busy = "backup target %s is in use by the live restore of volume %s: wait for the restore, or remove the volume"
+			return resource.Errorf(resource.ReasonInUse, busy, t.GetMeta().GetName(), v.GetMeta().GetName())
 		}
 	}
 	secrets.DeleteInternal(w.State, w.Txn, secretName(t))

@@ -48,7 +48,7 @@ func (s Service) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequ
 	if err != nil {
 		return nil, err
 	}
-	by := resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+	by := s.Env.CallerName(ctx)
 	res := &argonv1.RevokeClientResponse{}
 	for c := range st.Clients.Values() {
 		if c.GetSerial() != req.GetClient() && c.GetClient() != req.GetClient() {
@@ -61,7 +61,10 @@ func (s Service) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequ
 			c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()), by
 			return nil
 		})
-		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
+		if errors.Is(err, catalog.ErrNotFound) {
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
 		res.Revoked = append(res.Revoked, rec)

@@ -402,7 +402,7 @@ func (s Service) IssueClientCertificate(
 	if err != nil {
 		return nil, err
 	}
-	by := resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+	by := s.Env.CallerName(ctx)
 	owner, err := s.certificateOwner(ctx, st, req, ttl)
 	if err != nil {
 		return nil, err

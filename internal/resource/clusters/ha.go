@@ -54,7 +54,7 @@ func (s Service) setHaPaused(ctx context.Context, paused bool) (*argonv1.HaStatu
 	if err != nil {
 		return nil, resource.QuorumError(ctx, err)
 	}
-	by := resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+	by := s.Env.CallerName(ctx)
 	if paused {
 		s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "cluster", c.GetId(), c.GetName(), "ha-paused",
 			"fencing and failover suspended by "+by)

@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -63,6 +64,7 @@ func show(st *catalog.State, caller authz.Rights, pool *catalogv1.DevicePool, ou
 		return false
 	}
 	out.Status = status(st, pool)
+	schema.SetConditions(out, strings.Join(warn(out), "; "), "") // It needs the devices.
 	if tenant {
 		out.Status.Devices, out.Spec.Locations, out.Spec.Projects, out.Meta.LastChange = nil, nil, nil, nil
 	}

@@ -194,7 +194,8 @@ func RecordImage(ctx context.Context, env *resource.Env, id string, header *argo
 		tried = true
 		return nil
 	})
-	if err != nil && !(tried && resource.IsUnavailable(err)) {
+	mayBeRecorded := tried && (resource.IsUnavailable(err) || errors.Is(err, catalog.ErrIndeterminate))
+	if err != nil && !mayBeRecorded {
 		return errors.Join(err, staged.Discard())
 	}
 	staged.Done()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -91,6 +92,7 @@ func (s Service) requestCheckpoint(
 		m = proto.CloneOf(m)
 		if purpose == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SUSPEND {
 			m.Run.Desired = suspended
+			m.Meta.Generation++ // Clients see the suspension as spec.stopped.
 			s.Env.SetChangedBy(ctx, st, m.GetMeta())
 		}
 		c.BackupJobId = backupJobID
@@ -197,6 +199,7 @@ func (s Service) SuspendMachine(ctx context.Context, req *argonv1.SuspendMachine
 // ResumeMachine resumes a machine from a checkpoint, or unpauses it. It returns once the request is
 // recorded in the catalog.
 func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRequest) (*argonv1.ResumeMachineResponse, error) {
+	var warnings []string
 	view, err := s.updateMachineTxn(ctx, req, func(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine) error {
 		if isPaused(m) && req.GetCheckpoint()+req.GetServer() == "" {
 			m.Run.Paused = false
@@ -214,6 +217,7 @@ func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRe
 			err = resource.Errorf(resource.ReasonNotAllowed, why)
 		default:
 			err = resumeFrom(st, txn, m, req.GetCheckpoint())
+			warnings = dropUnreachableShares(st, m)
 		}
 		if err != nil {
 			return err
@@ -224,7 +228,7 @@ func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRe
 	if err != nil {
 		return nil, err
 	}
-	return &argonv1.ResumeMachineResponse{Machine: view}, nil
+	return &argonv1.ResumeMachineResponse{Machine: view, Warnings: warnings}, nil
 }
 
 // targetServer returns the ID of the named server if it can run machines, or "" if name is empty.
@@ -306,9 +310,6 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, check
 			resource.Object{Kind: "machine", Name: name}, checkpoint)
 	}
 	restoreCheckpointSpec(m, c)
-	m.Spec.Shares = slices.DeleteFunc(m.Spec.Shares, func(use *argonv1.ShareMount) bool {
-		return !reachesShare(m.GetSpec(), sharerecord.Named(st, use.GetName())) // The NIC is newer than the checkpoint.
-	})
 	if err := networks.CheckMACsFree(st, name, m.GetSpec().GetNetworks()); err != nil {
 		return err
 	}
@@ -318,8 +319,21 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, check
 	m.Run.Resume = &argonv1.Resume{CheckpointId: c.GetMeta().GetId()}
 	// Write the checkpoint's record, so that a concurrent removal of the checkpoint conflicts with
 	// this transaction.
-	txn.Put(proto.CloneOf(c))
+	txn.Touch(c)
 	return nil
+}
+
+// dropUnreachableShares removes the mounts whose NICs are newer than the machine's checkpoint, and returns warnings.
+func dropUnreachableShares(st *catalog.State, m *catalogv1.Machine) (warnings []string) {
+	m.Spec.Shares = slices.DeleteFunc(m.Spec.Shares, func(use *argonv1.ShareMount) bool {
+		if reachesShare(m.GetSpec(), sharerecord.Named(st, use.GetName())) {
+			return false
+		}
+		const format = "%s no longer mounts share %s, because the checkpoint has no NIC in that share's network"
+		warnings = append(warnings, fmt.Sprintf(format, subject(m), use.GetName()))
+		return true
+	})
+	return warnings
 }
 
 // restoreCheckpointSpec gives a machine the configuration that the checkpoint's memory image
@@ -448,7 +462,7 @@ func planClone(
 		parent := st.Volumes.Get(id)
 		called := name
 		if i > 0 {
-			called = fmt.Sprintf("%s-%d", name, i)
+			called = record.WithSuffix(name, strconv.Itoa(i))
 		}
 		v, err := volumes.PlanCreate(env, st, txn, volumes.CreateOptions{
 			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 
-	"google.golang.org/protobuf/proto"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -32,7 +30,7 @@ func (s Service) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachine
 		workload.RequestMigration(m.Assignment, catalog.NewID(), to, s.Env.Now(), timeout)
 		// Write the destination server's record, so that concurrent migrations to that server
 		// conflict. The server may have capacity for only one of the machines.
-		txn.Put(proto.CloneOf(st.Servers.Get(to)))
+		txn.Touch(st.Servers.Get(to))
 		return nil
 	})
 	if err != nil {

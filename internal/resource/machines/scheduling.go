@@ -1,6 +1,7 @@
 package machines
 
 import (
+	"cmp"
 	"maps"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -19,11 +20,10 @@ func checkScheduling(name string, s *argonv1.MachineSpec) error {
 	if s.GetStartDelay().AsDuration() > 0 && s.GetStartOrder() == 0 {
 		return resource.Invalidf("machine %s: a start delay requires a start order", name)
 	}
-	if err := hardware.CheckDedicated(s); err != nil {
+	if err := cmp.Or(hardware.CheckDedicated(s), resource.CheckLabels(s.GetServerLabels())); err != nil {
 		return resource.Invalidf("machine %s: %w", name, err)
 	}
-	// Server labels follow the rules of all labels.
-	return resource.SetLabels("machine", &argonv1.Meta{Name: name}, s.GetServerLabels(), nil)
+	return nil
 }
 
 // checkSchedulingChange rejects changes that a machine with a guest or saved memory cannot follow.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -257,7 +258,7 @@ func createVolumes(
 			for _, size := range g.Disks() {
 				name := req.GetMeta().GetName()
 				if n := len(disks); n > 0 {
-					name = fmt.Sprintf("%.60s-%d", name, n+1)
+					name = record.WithSuffix(name, strconv.Itoa(n+1))
 				}
 				want := volumes.CreateOptions{
 					Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetSpec().GetReplicas(),
@@ -306,39 +307,6 @@ func copying(report func(image.Progress)) func(image.Progress) {
 	return func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
-// withAttached attaches a volume on this server and runs the callback. The callback's context is
-// canceled if the attachment ends.
-func withAttached(
-	ctx context.Context, env *resource.Env, v *catalogv1.Volume, do func(ctx context.Context, uri string) error,
-) error {
-	volume := v.GetMeta().GetName()
-	c, err := env.Volumes.Connect(ctx, v.GetMeta().GetId())
-	if err != nil {
-		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w", resource.Object{Kind: "volume", Name: volume}, err)
-	}
-	defer c.Close()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		select {
-		case <-c.Done():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	err = do(ctx, c.URI())
-	lost := ctx.Err() != nil
-	cancel()
-	<-ended
-	if err != nil && lost && c.Err() != nil {
-		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w",
-			resource.Object{Kind: "volume", Name: volume}, c.Err())
-	}
-	return err
-}
-
 // dropVolumes removes the volumes that a failed import created.
 func dropVolumes(ctx context.Context, env *resource.Env, disks []*catalogv1.Volume) error {
 	if len(disks) == 0 {
@@ -347,7 +315,9 @@ func dropVolumes(ctx context.Context, env *resource.Env, disks []*catalogv1.Volu
 	return env.CleanUp(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		for _, created := range disks {
 			if v := st.Volumes.Get(created.GetMeta().GetId()); v != nil && volumes.MachineUsing(st, v) == nil {
-				volumes.PlanRemove(st, txn, v)
+				if err := volumes.PlanRemove(st, txn, v); err != nil {
+					return err
+				}
 			}
 		}
 		return nil
@@ -436,8 +406,8 @@ func withAllAttached(
 	if len(disks) == 0 {
 		return do(ctx, before)
 	}
-	return withAttached(ctx, env, disks[0], func(ctx context.Context, uri string) error {
-		return withAllAttached(ctx, env, disks[1:], append(before, uri), do)
+	return volumes.WhileAttached(ctx, env, disks[0].GetMeta(), func(ctx context.Context, c resource.Connection) error {
+		return withAllAttached(ctx, env, disks[1:], append(before, c.URI()), do)
 	})
 }
 

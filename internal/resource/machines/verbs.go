@@ -3,6 +3,7 @@ package machines
 import (
 	"context"
 	"fmt"
+	"strconv"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -162,7 +163,7 @@ func planCopy(
 		parent := st.Volumes.Get(id)
 		called := name
 		if i > 0 {
-			called = fmt.Sprintf("%.60s-%d", name, i)
+			called = record.WithSuffix(name, strconv.Itoa(i))
 		}
 		from := st
 		if req.GetLinked() {

@@ -292,11 +292,6 @@ func CheckNoFloatingIPs(is resource.Object, addresses []*catalogv1.FloatingIP) e
 		names = append(names, a.GetMeta().GetName())
 	}
 	slices.Sort(names)
-	if is.Kind == "machine" {
-		return resource.Errorf(resource.ReasonInUse,
-			"%s is the target of floating IP %s, which must be reassigned or removed first", is, strings.Join(names, ", ")).
-			Suggest(resource.Remedy(resource.ActionUpdate, "floating-ip", ""))
-	}
 	return resource.Errorf(resource.ReasonInUse, "%s is used by floating IP %s: remove the floating IP first",
 		is, strings.Join(names, ", "))
 }

@@ -18,7 +18,8 @@ import (
 // the affected server. That server updates its own record after it has switched to the new address.
 func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (*argonv1.SetServerResponse, error) {
 	name, address := req.GetName(), req.GetAddress()
-	if len(req.GetLabels())+len(req.GetRemoveLabels()) > 0 && address+req.GetDataAddress() == "" {
+	labels := len(req.GetLabels())+len(req.GetRemoveLabels()) > 0
+	if labels && address+req.GetDataAddress() == "" {
 		view, err := s.changeServer(ctx, resource.AnyRevision(name), "", "", func(_ *catalog.State, server *argonv1.Server) error {
 			return resource.SetLabels("server", server.GetMeta(), req.GetLabels(), req.GetRemoveLabels())
 		})
@@ -27,7 +28,7 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 		}
 		return &argonv1.SetServerResponse{Server: view}, nil
 	}
-	if (address == "") == (req.GetDataAddress() == "") {
+	if labels || (address == "") == (req.GetDataAddress() == "") {
 		return nil, resource.Invalidf("server %s: specify exactly one of address, data address or labels", name)
 	}
 	st, err := s.Env.CurrentState(ctx)

@@ -47,7 +47,7 @@ func (s Service) ConfirmServerOff(ctx context.Context, req *argonv1.ConfirmServe
 			return nil, err
 		}
 	}
-	by := resource.CallerName(st, s.Env.EntryServer(ctx), resource.CallerFrom(ctx))
+	by := s.Env.CallerName(ctx)
 	s.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_WARNING, "server", server.GetMeta().GetId(), req.GetName(), "server-confirmed-off",
 		fmt.Sprintf("confirmed as powered off by %s; workloads released: %d", by, len(assigned)))
 	return res, nil

@@ -12,12 +12,12 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// mirrorStore is the name of the built-in replicated store.
-const mirrorStore = "mirror"
-
-func storeOf(app *catalogv1.App) string { return cmp.Or(app.GetSubvolume().GetStore(), mirrorStore) }
+func storeOf(app *catalogv1.App) string {
+	return cmp.Or(app.GetSubvolume().GetStore(), driver.MirrorName)
+}
 
 // chooseStore returns the store of a new share. Only the mirror has replica counts and can serve an
 // existing volume, so both override the cluster's default. So does a default without a file system.
@@ -37,7 +37,7 @@ func chooseStore(st *catalog.State, name string, spec *argonv1.ShareSpec) (strin
 		return named, nil
 	case spec.GetReplicas() != 0, catalog.Named(&st.Volumes, sharerecord.VolumeName(name)) != nil,
 		preferred.GetCeph().GetFileSystem() == "":
-		return mirrorStore, nil
+		return driver.MirrorName, nil
 	}
 	return preferred.GetMeta().GetName(), nil
 }
@@ -48,7 +48,7 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, name string, spec *argon
 	switch {
 	case store == nil:
 		return nil, resource.Errorf(resource.ReasonNotFound,
-			"share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, mirrorStore)
+			"share %s: unknown store %q (want %s or the name of a Ceph store)", name, storeName, driver.MirrorName)
 	case store.GetRemoving():
 		return nil, resource.Errorf(resource.ReasonBeingRemoved, "share %s: store %s is being removed", name, storeName)
 	case store.GetStatus().GetFull():
@@ -60,7 +60,7 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, name string, spec *argon
 		return nil, resource.Errorf(resource.ReasonInUse, "share %s needs the volume name %s, which is taken",
 			name, sharerecord.RecoveryVolumeName(name))
 	}
-	txn.Put(proto.CloneOf(store)) // conflicts with the store's removal
+	txn.Touch(store) // conflicts with the store's removal
 	source := sharerecord.Named(st, spec.GetSnapshotShare())
 	if source == nil {
 		return &argonv1.Subvolume{Store: storeName, SizeBytes: cmp.Or(size, appplan.NewVolumeBytes)}, nil
@@ -72,7 +72,7 @@ func PlanSubvolume(st *catalog.State, txn *catalog.Txn, name string, spec *argon
 	case size != 0 && size < from.GetSizeBytes():
 		return nil, resource.Invalidf("share %s: a clone cannot be smaller than its source", name)
 	}
-	txn.Put(proto.CloneOf(source)) // conflicts with the snapshot's removal
+	txn.Touch(source) // conflicts with the snapshot's removal
 	return &argonv1.Subvolume{
 		Store: storeName, SizeBytes: cmp.Or(size, from.GetSizeBytes()), SourceShareId: source.GetMeta().GetId(),
 		SourceSnapshot: spec.GetSnapshot(),

@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const kind = catalog.KindShare
@@ -71,7 +72,7 @@ func expand(ctx context.Context, w standard.Write, old, share *argonv1.Share) (e
 		return planUpdate(ctx, w, old, share)
 	}
 	name, spec, app := share.GetMeta().GetName(), share.GetSpec(), &catalogv1.App{Meta: proto.CloneOf(share.GetMeta())}
-	if spec.GetStore() == mirrorStore {
+	if spec.GetStore() == driver.MirrorName {
 		var v *catalogv1.Volume
 		v, err = planVolume(w, name, spec)
 		spec.SizeBytes, spec.Replicas = max(spec.GetSizeBytes(), v.GetSizeBytes()), v.GetDesiredReplicas()
@@ -132,7 +133,7 @@ func planUpdate(ctx context.Context, w standard.Write, old, share *argonv1.Share
 			return Service{Env: w.Env}.awaitSubvolume(ctx, name, inEffect)
 		})
 	}
-	if err := apps.PlanUpdate(w, before, app); err != nil {
+	if err := apps.PlanUpdate(ctx, w, before, app); err != nil {
 		return err
 	}
 	return w.Put(ctx, apps.Rules(), stored, app)

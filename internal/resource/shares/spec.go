@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const (
@@ -42,9 +43,9 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 	case s.GetSizeBytes() != 0 && s.GetSizeBytes() < minSize:
 		return resource.Invalidf("share %s: size %s is too small (want at least %s)",
 			name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
-	case s.GetStore() != mirrorStore && s.GetReplicas() != 0:
-		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, mirrorStore, s.GetStore())
-	case s.GetStore() != mirrorStore && (s.GetSizeBytes()%resource.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
+	case s.GetStore() != driver.MirrorName && s.GetReplicas() != 0:
+		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, driver.MirrorName, s.GetStore())
+	case s.GetStore() != driver.MirrorName && (s.GetSizeBytes()%resource.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
 		return resource.Invalidf("share %s: invalid size of %d bytes (want whole MiB, and less than 8 EiB)", name, s.GetSizeBytes())
 	}
 	seen := map[netip.Prefix]bool{}
@@ -95,9 +96,9 @@ func appSpec(name string, s *argonv1.ShareSpec) *argonv1.AppSpec {
 	volume := &argonv1.AppVolume{
 		Name: sharerecord.VolumeName(name), Path: share.VolumeDir, FileSystem: "xfs", SizeBytes: s.GetSizeBytes(),
 		Replicas: s.GetReplicas(),
-		Storage:  &argonv1.Storage{Store: mirrorStore},
+		Storage:  &argonv1.Storage{Store: driver.MirrorName},
 	}
-	if s.GetStore() != mirrorStore {
+	if s.GetStore() != driver.MirrorName {
 		volume.Name, volume.SizeBytes = sharerecord.RecoveryVolumeName(name), minSize
 	}
 	return &argonv1.AppSpec{Singleton: true, Instances: new(uint32(1)), Template: template, Volumes: []*argonv1.AppVolume{volume}}

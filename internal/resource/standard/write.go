@@ -245,6 +245,7 @@ func (w Write) complete(ctx context.Context, k Kind, old, r, from schema.Object)
 	if err := merge(r, from, w.paths); err != nil {
 		return invalid(k, r, err)
 	}
+	schema.OmitEmpty(schema.Spec(r))
 	if err := w.copySecrets(ctx, k, r); err != nil {
 		return err
 	}

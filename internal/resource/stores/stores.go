@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Service implements the operations on the disks of stores.
@@ -109,9 +110,9 @@ func editable(st *catalog.State, name string) (*catalogv1.Store, error) {
 // conflict with a concurrent removal of that store.
 func GuardDefault(st *catalog.State, txn *catalog.Txn, name string) error {
 	switch name {
-	case "", "mirror":
+	case "", driver.MirrorName:
 		return nil
-	case "local":
+	case driver.LocalName:
 		return resource.Invalidf("the store local cannot be the default, because its volumes cannot fail over")
 	}
 	store, err := editable(st, name)

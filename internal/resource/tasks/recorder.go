@@ -105,7 +105,7 @@ func (r *Recorder) draft(ctx context.Context, env *resource.Env, procedure strin
 		Kind:       op.kind,
 		State:      running,
 		Cancelable: op.interruptible || op.cancel != nil,
-		StartedBy:  callerName(ctx, env),
+		StartedBy:  env.CallerName(ctx),
 	}
 	if r.permission(procedure).GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT {
 		t.InProject, t.Meta.Project = true, resource.ProjectFrom(ctx)
@@ -118,10 +118,6 @@ func identify(t *argonv1.Task, subject string) {
 	t.Meta.Id = catalog.NewID()
 	t.Meta.Name, t.SubjectName = strings.ToLower(t.Meta.Id), fieldlimit.TruncateTo(subject, maxTextBytes)
 	t.Description = strings.Replace(operations[t.GetProcedure()].title, "%s", t.GetSubjectName(), 1)
-}
-
-func callerName(ctx context.Context, env *resource.Env) string {
-	return resource.CallerName(env.View.State(), env.EntryServer(ctx), resource.CallerFrom(ctx))
 }
 
 // persist repeats a write until it succeeds, the catalog is full or ctx is canceled.

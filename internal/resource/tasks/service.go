@@ -12,7 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/servers"
-	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
 
 // Service implements TaskService.
@@ -90,7 +90,7 @@ func (s Service) CancelTask(ctx context.Context, req *argonv1.CancelTaskRequest)
 	bounded, cancel := s.Env.Store.WithTimeout(ctx)
 	defer cancel()
 	t, err = s.Env.Store.Tasks.Update(bounded, t.GetMeta().GetId(), func(t *argonv1.Task) error {
-		t.CanceledBy = cmp.Or(t.GetCanceledBy(), callerName(ctx, s.Env))
+		t.CanceledBy = cmp.Or(t.GetCanceledBy(), s.Env.CallerName(ctx))
 		return checkCancelable(st, t)
 	})
 	if stop := operations[t.GetProcedure()].cancel; err == nil && stop != nil {
@@ -128,8 +128,7 @@ func cancelMove(ctx context.Context, env *resource.Env, t *argonv1.Task) error {
 		if v.GetMove().GetStore() != t.GetAttempt() {
 			return catalog.ErrUnchanged
 		}
-		driver.CancelMove(v, env.Now())
-		return nil
+		return volumes.CancelMove(v, env.Now())
 	})
 	return err
 }

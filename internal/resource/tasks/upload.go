@@ -28,7 +28,7 @@ type upload struct {
 
 // uploader identifies the caller across sessions. A new user with a reused name is someone else.
 func uploader(ctx context.Context, env *resource.Env) string {
-	return cmp.Or(resource.UserOf(env.View.State(), resource.CallerFrom(ctx)).GetMeta().GetId(), callerName(ctx, env))
+	return cmp.Or(resource.UserOf(env.View.State(), resource.CallerFrom(ctx)).GetMeta().GetId(), env.CallerName(ctx))
 }
 
 // CreateUpload starts an image import. It returns once the import is ready for data, so that a bad
@@ -112,7 +112,7 @@ func (s Service) endedUpload(ctx context.Context, name string) (uint64, error) {
 	switch {
 	case err != nil:
 		return 0, err
-	case t.GetProcedure() != argonv1connect.TaskServiceCreateUploadProcedure || !st.Owns(t) || t.GetStartedBy() != callerName(ctx, s.Env):
+	case t.GetProcedure() != argonv1connect.TaskServiceCreateUploadProcedure || !st.Owns(t) || t.GetStartedBy() != s.Env.CallerName(ctx):
 		return 0, resource.NotFound(catalog.KindTask, name)
 	case t.GetState() == succeeded:
 		return strconv.ParseUint(t.GetAttempt(), 10, 64)

@@ -255,16 +255,7 @@ func forwardExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolu
 		return err
 	}
 	there, err := volumes.ExportVolume(ctx, m)
-	if err != nil {
-		return err
-	}
-	defer there.Close()
-	for there.Receive() {
-		if err := to.Send(there.Msg()); err != nil {
-			return err
-		}
-	}
-	return there.Err()
+	return resource.CopyResponses(there, err, to.Send)
 }
 
 // dataWriter is an io.Writer that sends each write to the export stream as data messages.

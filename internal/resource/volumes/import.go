@@ -156,7 +156,7 @@ func (i *importer) createAndFill(
 		return st.Volumes.Get(id) == nil || ReplicasSettled(st, st.Volumes.Get(id))
 	})
 	if err == nil {
-		err = i.withConnection(ctx, id, write)
+		err = whileWritable(ctx, i.Env, v.GetMeta(), write)
 	}
 	if err == nil {
 		v, err = i.Store.Volumes.Update(ctx, id, func(v *catalogv1.Volume) error {
@@ -171,36 +171,6 @@ func (i *importer) createAndFill(
 		return nil, errors.Join(err, i.removePartial(ctx, id))
 	}
 	return v, nil
-}
-
-// withConnection calls write while the volume is attached to this server.
-func (i *importer) withConnection(ctx context.Context, id string, write func(context.Context, resource.Connection) error) error {
-	c, err := i.Volumes.Connect(ctx, id)
-	if err != nil {
-		return resource.Errorf(resource.ReasonInUse, "connect volume to this server: %w", err)
-	}
-	defer c.Close()
-	if err := distrust(ctx, i.Env, id); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	over := make(chan struct{})
-	defer func() { <-over }()
-	stop, end := context.WithCancel(ctx)
-	defer end()
-	go func() {
-		defer close(over)
-		select {
-		case <-c.Done():
-			cancel(fmt.Errorf("volume is no longer attached to this server: %w", c.Err()))
-		case <-stop.Done():
-		}
-	}()
-	if err := write(ctx, c); err != nil {
-		return errors.Join(err, ignoreError(context.Cause(ctx), context.Canceled))
-	}
-	return nil
 }
 
 // removePartial removes a volume whose import failed.
@@ -243,7 +213,7 @@ func (i *importer) importStream(ctx context.Context, data io.Reader) (*catalogv1
 		return nil, err
 	}
 	i.summary = fmt.Sprintf("imported from a stream of snapshot %s/%s", h.VolumeName, h.Snapshot.Name)
-	v, err := i.createAndFill(ctx, (uint64(h.Size)+resource.MiB-1)/resource.MiB*resource.MiB, apply)
+	v, err := i.createAndFill(ctx, RoundUpMiB(uint64(h.Size)), apply)
 	if err != nil {
 		return nil, err
 	}
@@ -309,7 +279,7 @@ func (i *importer) applyIncremental(
 	}
 	id := v.GetMeta().GetId()
 	started := false
-	err = i.withConnection(ctx, id, func(ctx context.Context, c resource.Connection) error {
+	err = whileWritable(ctx, i.Env, v.GetMeta(), func(ctx context.Context, c resource.Connection) error {
 		if err := i.checkUnmodified(ctx, base); err != nil {
 			return err
 		}

@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -9,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -65,24 +67,31 @@ func replicaWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 // SetAppReplicas updates the replica counts of an app's existing volumes when the app's spec
 // changes. It applies a count only if the count differs between the old and the new spec. An
 // unrelated update therefore does not undo `argon volume set`.
-func SetAppReplicas(st *catalog.State, txn *catalog.Txn, old, next *catalogv1.App) error {
-	changed := Drafts{}
+func SetAppReplicas(ctx context.Context, w standard.Write, old, next *catalogv1.App) error {
+	var changes []*argonv1.Volume
 	for _, want := range appplan.DistinctVolumes(next.GetSpec().GetVolumes()) {
 		i := appplan.IndexOfVolume(old.GetSpec().GetVolumes(), want)
 		if i < 0 || want.GetReplicas() == 0 || want.GetReplicas() == old.GetSpec().GetVolumes()[i].GetReplicas() {
 			continue
 		}
-		if err := changed.setReplicas(st, appVolumesOf(st, old, want), want.GetReplicas()); err != nil {
+		for _, v := range appVolumesOf(w.State, old, want) {
+			if !v.GetRemoving() && v.GetDesiredReplicas() != want.GetReplicas() {
+				meta := &argonv1.Meta{Name: v.GetMeta().GetName()}
+				changes = append(changes, &argonv1.Volume{Meta: meta, Spec: &argonv1.VolumeSpec{Replicas: want.GetReplicas()}})
+			}
+		}
+	}
+	if len(changes) > maxVolumesPerChange {
+		return resource.Errorf(resource.ReasonTooMany,
+			"%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
+			resource.Object{Kind: "app", Name: old.GetMeta().GetName()}, len(changes), maxVolumesPerChange).
+			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
+	}
+	for _, change := range changes {
+		if _, err := w.Update(ctx, Kind(), change); err != nil {
 			return err
 		}
 	}
-	if len(changed) > maxVolumesPerChange {
-		return resource.Errorf(resource.ReasonTooMany,
-			"%s: cannot change the replica count of %d volumes at once (limit %d); change some volumes individually first",
-			resource.Object{Kind: "app", Name: old.GetMeta().GetName()}, len(changed), maxVolumesPerChange).
-			Suggest(resource.RemedyWith(resource.ActionUpdate, "volume", "", "replicas"))
-	}
-	changed.Put(txn)
 	return nil
 }
 
@@ -99,18 +108,4 @@ func appVolumesOf(st *catalog.State, app *catalogv1.App, entry *argonv1.AppVolum
 		}
 	}
 	return found
-}
-
-// setReplicas sets the replica count of the given volumes, and stores the modified records in d. It
-// skips volumes that already have that count.
-func (d Drafts) setReplicas(st *catalog.State, volumes []*catalogv1.Volume, replicas uint32) error {
-	for _, v := range volumes {
-		if v.GetRemoving() || v.GetDesiredReplicas() == replicas {
-			continue
-		}
-		if err := setReplicas(st, d.of(v), replicas); err != nil {
-			return err
-		}
-	}
-	return nil
 }

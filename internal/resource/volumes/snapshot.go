@@ -115,7 +115,7 @@ func targetVolumes(st *catalog.State, txn *catalog.Txn, volume, machine string) 
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s has no volumes", resource.Object{Kind: "machine", Name: machine})
 	}
 	if txn != nil {
-		txn.Put(proto.CloneOf(m))
+		txn.Touch(m)
 	}
 	return volumes, nil
 }
@@ -149,13 +149,8 @@ func checkSnapshot(m *argonv1.CreateSnapshotRequest) error {
 	if err := resource.CheckName("snapshot", m.GetName()); err != nil {
 		return err
 	}
-	if n := len(m.GetLabels()); n > resource.MaxLabels {
-		return resource.Invalidf("snapshot %s: too many labels: %d (limit %d)", m.GetName(), n, resource.MaxLabels)
-	}
-	for k, v := range m.GetLabels() {
-		if len(k)+len(v) > 1024 {
-			return resource.Invalidf("snapshot %s: label %.20q is too long (limit 1024 bytes)", m.GetName(), k)
-		}
+	if err := resource.CheckLabels(m.GetLabels()); err != nil {
+		return resource.Invalidf("snapshot %s: %w", m.GetName(), err)
 	}
 	return nil
 }
@@ -464,7 +459,7 @@ func (s Snapshots) RollBack(ctx context.Context, req *argonv1.RollBackRequest) (
 		}
 		// Prevent the machine from starting between the check and the commit.
 		if owner := MachineUsing(st, volumes[0]); owner != nil && req.GetMachine() == "" {
-			txn.Put(proto.CloneOf(owner))
+			txn.Touch(owner)
 		}
 		return nil
 	})

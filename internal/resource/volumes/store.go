@@ -96,6 +96,16 @@ func CheckAppVolume(st *catalog.State, want *argonv1.AppVolume) error {
 	return SetStorage(st, v, v.GetStorage())
 }
 
+// CancelMove discards the target of a volume's move. It fails during a recovery, when the target may have the only copy.
+func CancelMove(v *catalogv1.Volume, now time.Time) error {
+	if v.GetRecovery() != nil {
+		return resource.Errorf(resource.ReasonBusy, "cannot cancel the move: %s %s", subject(v.GetMeta()), record.AwaitsRecovery).
+			Suggest(resource.Remedy(resource.ActionShow, catalog.KindVolume, v.GetMeta().GetName()))
+	}
+	driver.CancelMove(v, now)
+	return nil
+}
+
 // planMove starts or cancels the move of a volume to the requested store.
 func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *argonv1.VolumeSpec, now time.Time) error {
 	target, name := req.GetStorage().GetStore(), v.GetMeta().GetName()
@@ -104,11 +114,8 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 		case driver.MirrorOnly(req.GetStorage()) || req.GetReplicas() != 0 && req.GetReplicas() != v.GetDesiredReplicas():
 		case target == m.GetStore():
 			return nil
-		case v.GetRecovery() != nil: // The target may have the only copy.
-			return checkAttachable(st, v, "cannot change the move")
 		case target == driver.StoreName(v):
-			driver.CancelMove(v, now)
-			return nil
+			return CancelMove(v, now)
 		}
 		return checkNotMoving(v, "cannot change the move")
 	}

@@ -313,7 +313,7 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 		if err := checkSnapshotUsable(parent, s); err != nil {
 			return cloneSource{}, err
 		}
-		txn.Put(proto.CloneOf(parent))
+		txn.Touch(parent)
 		base := &argonv1.Base{VolumeId: parent.GetMeta().GetId(), SnapshotId: s.GetId()}
 		return cloneSource{base, "snapshot " + want.Parent + "/" + want.Snapshot, s.GetSizeBytes()}, nil
 	}
@@ -392,6 +392,7 @@ func IsRemoved(st *catalog.State, id string) bool {
 	return left > 0
 }
 
+// ConnectVolume attaches a volume to this server, and sends its NBD URI. The volume stays attached until ctx is done.
 func (s Service) ConnectVolume(
 	ctx context.Context, req *argonv1.ConnectVolumeRequest, stream resource.Sender[argonv1.ConnectVolumeResponse],
 ) error {
@@ -415,25 +416,15 @@ func (s Service) ConnectVolume(
 	if err := errors.Join(CheckFree(st, v, "cannot connect"), CheckImportComplete(v)); err != nil {
 		return err
 	}
-	c, err := s.Env.Volumes.Connect(ctx, v.GetMeta().GetId())
-	if err != nil {
-		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w",
-			resource.Object{Kind: "volume", Name: req.GetName()}, err)
-	}
-	defer c.Close()
-	if err := distrust(ctx, s.Env, v.GetMeta().GetId()); err != nil {
-		return err
-	}
-	if err := stream.Send(&argonv1.ConnectVolumeResponse{Uri: c.URI()}); err != nil {
-		return err
-	}
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-c.Done():
-		return resource.Errorf(resource.ReasonInterrupted, "%s is no longer attached to this server: %w",
-			resource.Object{Kind: "volume", Name: req.GetName()}, cmp.Or(c.Err(), errors.New("the server is stopping")))
-	}
+	return whileWritable(ctx, s.Env, v.GetMeta(), func(attached context.Context, c resource.Connection) error {
+		if err := stream.Send(&argonv1.ConnectVolumeResponse{Uri: c.URI()}); err != nil {
+			return err
+		}
+		if <-attached.Done(); ctx.Err() != nil {
+			return nil // The client has disconnected.
+		}
+		return attached.Err()
+	})
 }
 
 // includeInView keeps a volume's record in this server's cached copy of the catalog until release

@@ -19,7 +19,7 @@ import (
 
 // Interfaces returns the requested interfaces with their MAC addresses filled in. The second list
 // holds the machine's existing interfaces. If a requested interface has no MAC address, it inherits
-// the address of the existing interface at the same index. If there is no such interface, the
+// the address of an existing interface in the same network, or else of the one at the same index. Otherwise the
 // address is derived from the machine ID. The trailing arguments list MAC addresses that are in use
 // elsewhere and must not be assigned.
 func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy ...string) []*argonv1.NetworkInterface {
@@ -30,22 +30,29 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 	for _, n := range wanted {
 		taken[n.GetMac()] = true
 	}
+	assign := func(nic *argonv1.NetworkInterface, mac string) {
+		if nic.GetMac() == "" && !taken[mac] {
+			nic.Mac, taken[mac] = mac, true
+		}
+	}
 	var list []*argonv1.NetworkInterface
-	for i, n := range wanted {
-		mac := n.GetMac()
-		if mac == "" && i < len(has) && !taken[has[i].GetMac()] {
-			mac = has[i].GetMac()
-		}
-		for place := i; mac == ""; place++ {
-			if own := derivedMAC(machineID, place); !taken[own] {
-				mac = own
-			}
-		}
-		taken[mac] = true
+	for _, n := range wanted {
 		nic := &argonv1.NetworkInterface{}
 		proto.Merge(nic, n)
-		nic.Mac = mac
+		for _, h := range has {
+			if h.GetNetworkId() == nic.GetNetworkId() {
+				assign(nic, h.GetMac())
+			}
+		}
 		list = append(list, nic)
+	}
+	for i, nic := range list {
+		if i < len(has) {
+			assign(nic, has[i].GetMac())
+		}
+		for place := i; nic.GetMac() == ""; place++ {
+			assign(nic, derivedMAC(machineID, place))
+		}
 	}
 	return list
 }

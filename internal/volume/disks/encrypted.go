@@ -59,7 +59,7 @@ func (d *Disks) unlock(ctx context.Context, keys luks.KeyStore, locked *Disk, us
 	return nil
 }
 
-// hasReplicaFiles reports whether a healthy disk has the directory of a replica, even of one that cannot be opened.
+// hasReplicaFiles reports whether a healthy disk has a replica's directory, even if the replica cannot be opened.
 func (d *Disk) hasReplicaFiles() bool {
 	if !record.DiskHealthy(d.State()) {
 		return false // It may hang.

@@ -15,8 +15,8 @@ import (
 
 const (
 	superblockName = "superblock"
-	// sumsSentinel is an empty file. It tells the loss of the only checksum file from an earlier version's cleanup, which
-	// deletes both.
+	// sumsSentinel is an empty file. An earlier version of Argon deletes it together with the checksum files, so if it
+	// exists, a missing checksum file was lost.
 	sumsSentinel = "sentinel" + sumsSuffix
 	sumsSuffix   = ".xxh3"
 )

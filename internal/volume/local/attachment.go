@@ -51,7 +51,7 @@ type attachment struct {
 	wg        sync.WaitGroup // goroutines that use the file or wait for it
 
 	file *layer.Flat
-	// recorded is a record with the current damaged ranges, and suspects holds the offsets that await an inspection.
+	// recorded is the volume's record as of the last change to its damaged ranges. suspects holds the offsets to inspect.
 	recorded atomic.Pointer[catalogv1.Volume]
 	suspects chan int64
 	// uninspected counts the suspects, including the one that is being inspected.

@@ -17,11 +17,11 @@ import (
 // This file rebuilds a volume's record from its replicas (D3).
 
 const (
-	// The gaps exceed what absent replicas can be ahead by. That for IDs is small, because a roster spans only 64.
+	// Each gap exceeds the possible lead of an absent replica. replicaIDGap is small, because a roster spans only 64 IDs.
 	generationGap = 1 << 32
 	epochGap      = 1 << 20
 	replicaIDGap  = 16
-	// maxGeneration bounds the generations that are skipped from, so that a forged one cannot cause an overflow.
+	// maxGeneration is the limit for adding a gap, so that a forged generation cannot cause an overflow.
 	maxGeneration = 1 << 63
 )
 

@@ -147,7 +147,7 @@ func (rs reportSet) current(v *catalogv1.Volume) reportSet {
 	return slices.DeleteFunc(rs.members(v), func(r Report) bool { return !r.GetComplete() })
 }
 
-// missing returns the unreported replicas that can have formed the next in-sync set after the newest known one.
+// missing returns the unreported replicas that may belong to a newer in-sync set than any report shows.
 func (rs reportSet) missing(v *catalogv1.Volume) (ids []uint32) {
 	for _, r := range rs.members(v) {
 		ids = append(ids, r.GetRosterReplicaIds()...)

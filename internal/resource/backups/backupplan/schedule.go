@@ -266,7 +266,7 @@ func bestServer(st *catalog.State, j *argonv1.BackupJob, load map[string]int) (i
 func mayMountCephFS(st *catalog.State, j *argonv1.BackupJob) bool {
 	w, _ := Find(st, j.GetSubject())
 	return w.App.GetSubvolume() != nil ||
-		slices.ContainsFunc(j.GetEntries(), func(e *argonv1.BackupJobEntry) bool { return e.GetSubject().GetKind() == KindShare })
+		slices.ContainsFunc(j.GetEntries(), func(e *argonv1.BackupJobEntry) bool { return e.GetSubject().GetKind() == catalog.KindShare })
 }
 
 // suitability rates a server for reading volumes. The most important criterion comes first.

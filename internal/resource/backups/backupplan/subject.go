@@ -19,9 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// KindShare is the kind of a subject that the catalog stores as an app with a file server.
-const KindShare = "share"
-
 const (
 	// LabelBackup with the value Exclude hides an object from policies. A workload's volume with this
 	// label is left out of every backup, and is restored empty.
@@ -47,7 +44,7 @@ func ParseSubject(text, project string) (*argonv1.BackupSubject, error) {
 	if kind == "vm" {
 		kind = catalog.KindMachine
 	}
-	if !slices.Contains([]string{catalog.KindMachine, catalog.KindApp, KindShare, catalog.KindVolume}, kind) || name == "" {
+	if !slices.Contains([]string{catalog.KindMachine, catalog.KindApp, catalog.KindShare, catalog.KindVolume}, kind) || name == "" {
 		return nil, resource.Invalidf("invalid backup subject %.80q (want machine/NAME, app/NAME, share/NAME, "+
 			"volume/NAME or cluster)", text)
 	}
@@ -71,7 +68,7 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 		if m := catalog.NamedIn(&st.Machines, s.GetProject(), s.GetName()); m != nil && m.GetInstanceOf() == nil {
 			w = OfMachine(st, m)
 		}
-	case catalog.KindApp, KindShare:
+	case catalog.KindApp, catalog.KindShare:
 		app := catalog.NamedIn(&st.Apps, s.GetProject(), s.GetName())
 		if app != nil && record.AppNoun(app) == s.GetKind() && !isMount(app) {
 			w = Workload{Meta: app.GetMeta(), App: app, Volumes: appVolumes(st, app)}
@@ -92,15 +89,7 @@ func Find(st *catalog.State, s *argonv1.BackupSubject) (w Workload, err error) {
 
 // SubjectID returns the ID of the object that has a subject's name, or "" if there is none.
 func SubjectID(st *catalog.State, s *argonv1.BackupSubject) string {
-	return st.IDOfName(RecordKind(s), s.GetProject(), s.GetName())
-}
-
-// RecordKind returns the kind under which the catalog stores a subject.
-func RecordKind(s *argonv1.BackupSubject) string {
-	if s.GetKind() == KindShare {
-		return catalog.KindApp
-	}
-	return s.GetKind()
+	return st.IDOfName(catalog.StoredAs(s.GetKind()), s.GetProject(), s.GetName())
 }
 
 // SourceOf returns the records that a backup job reads. It never returns a later object of the same name.
