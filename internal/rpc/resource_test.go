@@ -540,7 +540,7 @@ func TestPruneWaitsForOldInstances(t *testing.T) {
 	volume := resourceField("volume", `"name": "v", "labels": {"a": "b"}`, `{"sizeBytes": 1048576}`)
 	id := w.root.ok("CreateResource", "{%s}", volume).get("id")
 	old := &catalogv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "a-1"}, InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "a", Number: 1},
+		Meta: &argonv1.Meta{Id: "M", Name: "a-1"}, Kind: record.KindContainer, InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "a", Number: 1},
 		Spec: &argonv1.MachineSpec{VolumeIds: []string{id}, Container: &argonv1.Container{}},
 	}
 	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "a"}, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{}}}
