@@ -138,6 +138,9 @@ func Matches(m proto.Message, path string, values ...string) (bool, error) {
 		}
 	}
 	for _, value := range values {
+		if f.Kind() == protoreflect.BoolKind && value != "true" && value != "false" {
+			return false, fmt.Errorf("%s: invalid value %.40q (want true or false)", path, value)
+		}
 		isNumber := f.Kind() != protoreflect.StringKind && f.Kind() != protoreflect.BoolKind
 		if _, err := strconv.ParseFloat(value, 64); isNumber && err != nil {
 			return false, fmt.Errorf("%s: invalid value %.40q (want a number without a unit)", path, value)

@@ -8,11 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/redact"
@@ -104,6 +102,13 @@ func comparedFields(present any, element protoreflect.MessageDescriptor) map[str
 	return fields
 }
 
+// sameAt is like schema.EqualAt, but an empty message differs from an unset one unless the schema equates them.
+func sameAt(a, b schema.Object, path string) bool {
+	f, v := schema.At(a, path)
+	return schema.EqualAt(a, b, path) &&
+		(!isMessage(f) || schema.MeansUnset(v.Message()) || schema.HasAt(a, path) == schema.HasAt(b, path))
+}
+
 // isMessage reports whether a field is a singular message other than a well-known type.
 func isMessage(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && !f.IsList() && !f.IsMap() && f.Message().ParentFile().Package() != "google.protobuf"
@@ -151,13 +156,8 @@ func formatValue(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	switch {
 	case f.Kind() == protoreflect.EnumKind:
 		return fmt.Sprint(encodeValue(f, v))
-	case f.Kind() == protoreflect.Uint64Kind && strings.Contains(string(f.Name()), "bytes"):
-		return humanize.IBytes(v.Uint())
-	case f.Message() == nil:
-		return fetch.Redact(v.String()) // the value may be an image URL
-	}
-	if d, ok := v.Message().Interface().(*durationpb.Duration); ok {
-		return d.AsDuration().String()
+	case f.Message() == nil || f.Message().FullName() == durationName:
+		return fetch.Redact(schema.FormatValue(f, v)) // the value may be an image URL
 	}
 	var compact bytes.Buffer // protojson adds random whitespace
 	data, err := protojson.Marshal(redact.Message(v.Message().Interface()))

@@ -161,7 +161,12 @@ func (c Service) awaitPortRelease(ctx context.Context, app *catalogv1.App, steps
 func (c Service) awaitVolumeRelease(ctx context.Context, name string) error {
 	holder := func(st *catalog.State) *catalogv1.App {
 		m := volumes.MachineUsing(st, catalog.NamedIn(&st.Volumes, resource.ProjectFrom(ctx), name))
-		return st.Apps.Get(m.GetInstanceOf().GetAppId())
+		app := st.Apps.Get(m.GetInstanceOf().GetAppId())
+		idle := app.GetRunEnded() != nil || app.GetUpdatePaused() || app.GetFailedUpdate().GetRolledBack()
+		if idle && !resource.IsDeleting(app) {
+			return nil // No update will replace the instance, so the deletion reports that the volume is in use.
+		}
+		return app
 	}
 	st := c.Env.CachedState(ctx)
 	app := holder(st)

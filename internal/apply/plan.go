@@ -151,7 +151,7 @@ func (k kind) effectiveChanges(changes []Change, have, after schema.Object) (eff
 	for _, c := range changes {
 		switch f, v := schema.At(after, c.Mask); {
 		case k.declares(c.Path, schema.IsSecret): // The resources lack the value.
-		case schema.EqualAt(have, after, c.Mask):
+		case sameAt(have, after, c.Mask):
 			continue
 		case f != nil && f.Message() == nil:
 			c.To = show(f, v, schema.HasAt(after, c.Mask))

@@ -166,7 +166,7 @@ func editedPaths(old, r schema.Object) []string {
 	spec := schema.Spec(r).ProtoReflect()
 	for i := range spec.Descriptor().Fields().Len() {
 		f := spec.Descriptor().Fields().Get(i)
-		if path := schema.SpecPath + "." + f.TextName(); !schema.EqualAt(old, r, path) && (spec.Has(f) || !schema.IsComputed(f)) {
+		if path := schema.SpecPath + "." + f.TextName(); !sameAt(old, r, path) && (spec.Has(f) || !schema.IsComputed(f)) {
 			paths = append(paths, path)
 		}
 	}

@@ -53,21 +53,20 @@ var (
 type Store struct {
 	etcd etcd
 
-	Servers     Table[*argonv1.Server]
-	Images      Table[*catalogv1.Image]
-	Volumes     Table[*catalogv1.Volume]
-	Machines    Table[*catalogv1.Machine]
-	Networks    Table[*catalogv1.Network]
-	Firewall    Table[*catalogv1.FirewallRule]
-	Apps        Table[*catalogv1.App]
-	Secrets     Table[*catalogv1.Secret]
-	Stores      Table[*catalogv1.Store]
-	Credentials Table[*argonv1.Credential]
-	Tasks       Table[*argonv1.Task]
-	BackupJobs  Table[*argonv1.BackupJob]
-	Notifiers   Table[*catalogv1.Notifier]
-	Tokens      Table[*argonv1.Token]
-	Events      *Events
+	Servers    Table[*argonv1.Server]
+	Images     Table[*catalogv1.Image]
+	Volumes    Table[*catalogv1.Volume]
+	Machines   Table[*catalogv1.Machine]
+	Networks   Table[*catalogv1.Network]
+	Firewall   Table[*catalogv1.FirewallRule]
+	Apps       Table[*catalogv1.App]
+	Secrets    Table[*catalogv1.Secret]
+	Stores     Table[*catalogv1.Store]
+	Tasks      Table[*argonv1.Task]
+	BackupJobs Table[*argonv1.BackupJob]
+	Notifiers  Table[*catalogv1.Notifier]
+	Tokens     Table[*argonv1.Token]
+	Events     *Events
 	// Audit is the log of who made which request. It is separate from Events so that a burst of
 	// events, such as after a rack fails, cannot evict audit entries.
 	Audit *Events
@@ -163,7 +162,6 @@ func newStore(e etcd) *Store {
 		Stores:      &table[*catalogv1.Store]{e, stores},
 		Checkpoints: &table[*catalogv1.Checkpoint]{e, checkpoints},
 		Clients:     &table[*argonv1.ClientCertificate]{e, clients},
-		Credentials: &table[*argonv1.Credential]{e, credentials},
 		Tasks:       &table[*argonv1.Task]{e, tasks},
 		BackupJobs:  &table[*argonv1.BackupJob]{e, backupJobs},
 		Notifiers:   &table[*catalogv1.Notifier]{e, notifiers},

@@ -52,6 +52,7 @@ func TestAppUpdateLists(t *testing.T) {
 		{"--remove-volume /a --volume b:/a", "volumes", "b:/a:false:0"},
 		{"--volume b:/a", "error", "duplicate mount path /a: choose another path, or unmount the other volume with --remove-volume /a"},
 		{"--remove-volume b", "error", `--remove-volume "b": no such entry (existing entries: a)`},
+		{"--deny-messaging other", "error", "no such entry"},
 		{"--publish 8443:443", "ports", "8080:80,8443:443"},
 		{"--publish 8080:81", "ports", "8080:81"},
 		{"--publish 8080:81 --publish 8080:82", "error", "published twice"},

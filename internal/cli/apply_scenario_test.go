@@ -66,7 +66,8 @@ func TestApplyScenarios(t *testing.T) {
 			{input: machine("volumeIds: [data]"), want: "[data, m] → [data]"},
 			{input: machine("networks: []"), want: "keeps its networks"},
 		},
-		"a machine always has a NIC": {{input: machine("image: debian, networks: []"), want: "gets the default networks"}},
+		"an empty message is a change": {{input: app("instances: 1")}, {input: app("job: {}"), code: 1}},
+		"a machine always has a NIC":   {{input: machine("image: debian, networks: []"), want: "gets the default networks"}},
 		"one run detaches and prunes a disk": {
 			{input: "{kind: volume, name: v, sizeBytes: 8MiB, labels: {k: v}}\n---\n" + machine("image: debian, volumeIds: [v]")},
 			{input: machine("volumeIds: []"), args: prune + " --dry-run", want: "volume v: remove"},

@@ -308,7 +308,8 @@ func TestWait(t *testing.T) {
 	a.expect("", "wait machine m --for up", 2, "invalid goal")
 	a.expect("", "wait machine none", 1, "does not exist")
 	a.expect("", "wait machine none --for removed", 0, "removed")
-	a.expect("", "wait project default", 0, "ready")
+	a.expect("", "wait project default --timeout 0", 0, "ready")
+	a.expect("", "wait machine m --for spec.stopped=yes --timeout 2s", 2, "true or false")
 	report := func(state argonv1.MachineState, reason string) {
 		id := catalog.Named(&a.state().Machines, "m").GetMeta().GetId()
 		_, err := a.parts.Store.Machines.Update(t.Context(), id, func(m *catalogv1.Machine) error {
@@ -403,6 +404,9 @@ func TestZeroIsNotIgnored(t *testing.T) {
 	a.expect("", "volume resize data 0", 1, "cannot shrink")
 	a.expect("", "machine create m --image debian --stopped --networks 0", 2, "at least one NIC")
 	a.expect("", "machine create m --image debian --stopped --cpus 2", 0, "")
+	a.expect("", "machine disk set m m --size 0", 1, "cannot shrink")
+	a.expect("", "store set big --keyring=", 2, "is empty")
+	a.expect("", "network create shop --bgp-hops 2", 2, "require --bridge")
 	_, err := client.Set[*argonv1.Machine](t.Context(), a.client, &client.Change{
 		Name: "m", Spec: &argonv1.MachineSpec{}, Fields: []string{"cpus"},
 	})

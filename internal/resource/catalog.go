@@ -112,7 +112,8 @@ func (env *Env) UpdateOrValidate(
 		}
 		bounded, cancel := env.Store.WithTimeout(ctx)
 		err = txn.Commit(bounded)
-		if !validateOnly && (err == nil || bounded.Err() != nil) { // An interrupted commit may have succeeded.
+		interrupted := bounded.Err() != nil || errors.Is(err, catalog.ErrIndeterminate)
+		if !validateOnly && (err == nil || interrupted) { // An interrupted commit may have succeeded.
 			EffectsOf(ctx).Committed.Store(true)
 		}
 		cancel()

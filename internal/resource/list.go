@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
@@ -68,7 +67,7 @@ func ReadToken(token string) (key string, err error) {
 
 // ByNames returns an iterator function to pass to Page. It yields the records whose names start
 // with prefix, in name order.
-func ByNames[R interface{ GetMeta() *argonv1.Meta }](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
+func ByNames[R record.Named](records *catalog.Records[R], prefix string) func(string) iter.Seq2[string, R] {
 	return WithPrefix(func(name string) iter.Seq[R] { return catalog.NamedFrom(records, name) }, prefix)
 }
 

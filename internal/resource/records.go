@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
@@ -18,16 +19,13 @@ func ByName[R comparable](records *catalog.Records[R], name string) (R, bool) {
 	return r, r != none
 }
 
-// namedRecord is a record of any kind that has a name.
-type namedRecord interface{ GetMeta() *argonv1.Meta }
-
 // SortedRecords returns the records of a kind in all projects, sorted by name.
-func SortedRecords[R namedRecord](records *catalog.Records[R]) []R {
+func SortedRecords[R record.Named](records *catalog.Records[R]) []R {
 	return SortByName(records.Values())
 }
 
 // SortByName returns the records sorted by name.
-func SortByName[R namedRecord](records iter.Seq[R]) []R {
+func SortByName[R record.Named](records iter.Seq[R]) []R {
 	return slices.SortedFunc(records, func(a, b R) int { return cmp.Compare(a.GetMeta().GetName(), b.GetMeta().GetName()) })
 }
 

@@ -597,5 +597,5 @@ func TestTargetKeepsServingItsUsers(t *testing.T) {
 	v := proto.CloneOf(catalog.Named(&w.current("shop").Volumes, "data"))
 	v.Restore = &argonv1.VolumeRestore{Target: "t"}
 	w.must(w.store.Volumes.Put(t.Context(), v))
-	w.root.fails("live restore of volume data", "DeleteResource", `{"kind": "backup-target", "name": "t"}`)
+	w.root.fails("live restore of volume shop/data", "DeleteResource", `{"kind": "backup-target", "name": "t"}`)
 }

@@ -74,13 +74,11 @@ func kindNamedBy(field protoreflect.FieldDescriptor, perm *argonv1.Permission) s
 		noun = namedResource(field.Parent().Name(), perm)
 	}
 	switch noun {
-	case "share", "snapshot_share":
+	case "share":
 		return catalog.KindApp
-	case "snapshot_volume":
-		return catalog.KindVolume
 	case "since":
 		return resource.KindSnapshot
-	case "on", "to_server":
+	case "to_server":
 		return catalog.KindServer
 	case "target":
 		return catalog.KindBackupTarget

@@ -111,6 +111,9 @@ const slowdown = 4
 
 // slowClock applies slowdown from the next PowerOn. It needs libfaketime.
 func (h *EmulatedHost) slowClock() {
+	if found, _ := filepath.Glob("/usr/lib/*/faketime/libfaketimeMT.so.1"); len(found) == 0 { // The loader would only warn.
+		h.t.Fatal("libfaketime is missing: run make needs-long")
+	}
 	h.Timeout *= slowdown
 	h.command = append([]string{
 		"env", "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", fmt.Sprint("FAKETIME=+0 x", 1.0/slowdown),

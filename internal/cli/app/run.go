@@ -186,7 +186,7 @@ type appFlags struct {
 	serverLabels                  map[string]string
 	secrets, envSecrets           []string
 	reloadSignal, messagingGroup  string
-	allowMessaging, denyMessaging []string
+	allowMessaging                []string
 	lifecycle                     lifecycleFlags
 	job, pin, mayMove             bool
 	priority                      string
@@ -235,7 +235,6 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 		"share NATS subjects and streams with another `APP`, which must list this app in --allow-messaging")
 	f.StringSliceVar(&p.allowMessaging, "allow-messaging", nil,
 		"allow another `APP` to join this app's messaging group and share its NATS subjects and streams (repeatable)")
-	f.StringSliceVar(&p.denyMessaging, "deny-messaging", nil, "stop allowing another `APP` to join this app's messaging group (repeatable)")
 	f.StringVar(&p.zone, "zone", "", "run only on servers in `ZONE`")
 	f.StringToStringVar(&p.serverLabels, "on-label", nil, "run only on servers with the label `KEY=VALUE` (repeatable)")
 	f.BoolVar(&p.pin, "pin", false, "exclude the app's instances from automatic rebalancing")
@@ -268,7 +267,6 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	completion.Flag(sess, cmd, "network", completion.Names[*argonv1.Network])
 	completion.Flag(sess, cmd, "messaging-group", completion.Names[*argonv1.App])
 	completion.Flag(sess, cmd, "allow-messaging", completion.Names[*argonv1.App])
-	completion.Flag(sess, cmd, "deny-messaging", completion.Names[*argonv1.App])
 	cmd.MarkFlagsMutuallyExclusive("singleton", "instances")
 	cmd.MarkFlagsMutuallyExclusive("pin", "may-move")
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
@@ -314,11 +312,6 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	set("messaging-group", func() { c.MessagingGroup = p.messagingGroup })
 	set("allow-messaging", func() {
 		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowMessaging))))
-	})
-	set("deny-messaging", func() {
-		s.AllowMessaging = slices.DeleteFunc(s.GetAllowMessaging(), func(name string) bool {
-			return slices.Contains(p.denyMessaging, name)
-		})
 	})
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })

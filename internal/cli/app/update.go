@@ -26,7 +26,7 @@ type removeFlags struct {
 	volumes, shares, ports, networks, env, secrets, envSecrets, serverLabels, capabilities []string
 	options                                                                                optionRemovals
 
-	dependencies []string
+	dependencies, messaging []string
 }
 
 func (r *removeFlags) add(cmd *cobra.Command) {
@@ -35,6 +35,7 @@ func (r *removeFlags) add(cmd *cobra.Command) {
 	f.StringArrayVar(&r.volumes, "remove-volume", nil, "unmount a volume, given by its `NAME|PATH`, and keep its data (repeatable)")
 	f.StringArrayVar(&r.shares, "remove-share", nil, "unmount a share, given by its `NAME|PATH` (repeatable)")
 	f.StringArrayVar(&r.dependencies, "remove-depends-on", nil, "remove the dependency on this `APP` (repeatable)")
+	f.StringSliceVar(&r.messaging, "deny-messaging", nil, "stop allowing another `APP` to join this app's messaging group (repeatable)")
 	f.StringArrayVar(&r.ports, "unpublish", nil, "stop publishing this `HOST_PORT[/udp]`, such as 8080 (repeatable)")
 	f.StringArrayVar(&r.networks, "remove-network", nil, "leave the network with this `NAME` (repeatable)")
 	f.StringArrayVar(&r.env, "remove-env", nil, "remove the environment variable with this `NAME` (repeatable)")
@@ -56,6 +57,7 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 		}),
 		cliflag.RemoveEntries(&s.DependsOn, "remove-depends-on", r.dependencies,
 			func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
+		cliflag.RemoveEntries(&s.AllowMessaging, "deny-messaging", r.messaging, func(name string) []string { return []string{name} }),
 		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string {
 			return []string{m.GetName(), m.GetPath()}
 		}),

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -43,10 +44,10 @@ For a task, the command waits for its end, and fails unless it has succeeded.`,
 		ValidArgsFunction: cobra.FixedCompletions(append(schema.Kinds(), catalog.KindTask), cobra.ShellCompDirectiveNoFileComp),
 	}
 	goal := cmd.Flags().String("for", schema.Ready, "`GOAL` of the wait: ready, failed, removed or FIELD=VALUE")
-	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "give up after this time")
+	timeout := cmd.Flags().Duration("timeout", 10*time.Minute, "give up after this time; 0 means no limit")
 	completion.Words(cmd, "for", schema.Ready, schema.Failed, goalRemoved)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		ctx, cancel := context.WithTimeout(ctx, *timeout)
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(*timeout, math.MaxInt64))
 		defer cancel()
 		if args[0] == catalog.KindTask {
 			if cmd.Flags().Changed("for") {

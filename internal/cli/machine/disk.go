@@ -123,7 +123,7 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 			req.Devices.Boot = volume
 		}
 		m, err := client.Get[*argonv1.Machine](ctx, c, req.Name)
-		if err != nil || size.Bytes == 0 {
+		if err != nil || !cmd.Flags().Changed("size") {
 			return err
 		}
 		v, err := client.Get[*argonv1.Volume](ctx, c, volume)
@@ -134,7 +134,7 @@ func diskSetCommand(sess *session.Session) *cobra.Command {
 			return fmt.Errorf("volume %s is not a disk of machine %s: see `argon machine show %[2]s`", volume, req.Name)
 		}
 		_, err = session.Set[*argonv1.Volume](ctx, sess, c, "growing volume "+volume,
-			&client.Change{Name: volume, Spec: &argonv1.VolumeSpec{SizeBytes: size.Bytes}})
+			&client.Change{Name: volume, Spec: &argonv1.VolumeSpec{SizeBytes: size.Bytes}, Fields: []string{"size_bytes"}})
 		return err
 	})
 	return cmd

@@ -293,7 +293,7 @@ is powered off after its stop timeout, or immediately with --force.`,
 }
 
 func removeCommand(sess *session.Session) *cobra.Command {
-	req := argonv1.DeleteResourceRequest{Kind: "machine"}
+	var force, keepVolumes bool
 	var yes confirm.Flag
 	cmd := &cobra.Command{
 		Use:   "rm NAME...",
@@ -310,15 +310,15 @@ confirmation. Without a terminal it requires --yes.`,
 		Args:              command.TakesSome("NAME"),
 		ValidArgsFunction: completion.Each(sess, completion.Names[*argonv1.Machine]),
 	}
-	cmd.Flags().BoolVar(&req.Force, "force", false, "remove the machine even if it is running, powering it off immediately")
-	cmd.Flags().BoolVar(&req.KeepVolumes, "keep-volumes", false, "keep the machine's disks")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the machine even if it is running, powering it off immediately")
+	cmd.Flags().BoolVar(&keepVolumes, "keep-volumes", false, "keep the machine's disks")
 	yes.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "machine %s removed", func(name string) error {
 			return confirm.Remove(ctx, sess, yes, "machine", name, func(accepted []string) error {
 				res, err := session.CallWithProgress(ctx, sess, "removing machine "+name, c.Resources.DeleteResource,
 					&argonv1.DeleteResourceRequest{
-						Kind: "machine", Name: name, Force: req.GetForce(), KeepVolumes: req.GetKeepVolumes(),
+						Kind: "machine", Name: name, Force: force, KeepVolumes: keepVolumes,
 						AcceptedLosses: accepted,
 					})
 				if kept := res.GetKeptVolumes(); err == nil && len(kept) > 0 {

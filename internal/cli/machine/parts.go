@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
@@ -64,23 +65,12 @@ func (p *partFlags) read(cmd *cobra.Command, req *client.Change) (err error) {
 
 func renameCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "rename NAME NEWNAME",
 		Short: "Rename a machine",
 		Long: `Renames a machine, even while it is running. Its volumes keep their names, and
 the guest's hostname does not change.`,
-		Example:           "  argon machine rename web web-old",
-		Args:              command.Takes("NAME", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
+		Example: "  argon machine rename web web-old",
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Set[*argonv1.Machine](ctx, c, &client.Change{Name: args[0], NewName: args[1]})
-		if err != nil {
-			return err
-		}
-		return printMachine(sess, *f, res.GetResource().GetMachine())
-	})
-	return cmd
+	return crud.Commands[*argonv1.Machine]{Session: sess, Columns: Columns(sess)}.Rename(cmd)
 }
 
 func resetCommand(sess *session.Session) *cobra.Command {

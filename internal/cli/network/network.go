@@ -98,8 +98,8 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 				return err
 			}
 			spec.Kind = &argonv1.NetworkSpec_Bridged{Bridged: lan}
-		} else if lan.GetRange()+lan.GetGateway()+peer.address != "" || lan.GetVlan() != 0 {
-			return command.Usagef(cmd, "--range, --gateway, --vlan and --bgp-peer require --bridge")
+		} else if lan.GetRange()+lan.GetGateway() != "" || lan.GetVlan() != 0 || *peer != (peerFlags{}) {
+			return command.Usagef(cmd, "--range, --gateway, --vlan and the --bgp flags require --bridge")
 		}
 		return nil
 	}

@@ -69,7 +69,7 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 	if err != nil {
 		return command.WithAdvice(err, "for a machine, use machine/NAME")
 	}
-	return update(ctx, c, &client.Change{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
+	_, err = update(ctx, c, &client.Change{Name: name, Spec: &argonv1.ShareSpec{}}, func(e *argonv1.ShareExport) error {
 		i := slices.IndexFunc(e.GetAllow(), func(g *argonv1.ShareGrant) bool {
 			p, _ := sharerecord.ParseCIDR(g.GetCidr())
 			return p == prefix
@@ -86,6 +86,7 @@ func (a *accessChange) applyToCIDR(ctx context.Context, c *client.Client, name, 
 		}
 		return nil
 	})
+	return err
 }
 
 func (a *accessChange) applyToMachine(ctx context.Context, c *client.Client, name, machine string) error {

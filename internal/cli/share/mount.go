@@ -87,7 +87,7 @@ func localMount(ctx context.Context, sess *session.Session, c *client.Client, na
 		return "", false, err
 	}
 	server = status.GetServer().GetMeta().GetName()
-	v, err := get(ctx, c, name)
+	v, err := client.Get[*argonv1.Share](ctx, c, name)
 	return server, slices.Contains(v.GetStatus().GetUsers(), sharerecord.ServerUser(server, path)), err
 }
 

@@ -40,7 +40,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		return checkNonZero(cmd, map[string]uint64{"memory": memory.Bytes, "replicas": uint64(spec.GetReplicas())})
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		err := update(ctx, c, req, func(e *argonv1.ShareExport) error {
+		warnings, err := update(ctx, c, req, func(e *argonv1.ShareExport) error {
 			if flags.Changed("root-squash") {
 				e.RootSquash = export.GetRootSquash()
 			}
@@ -52,6 +52,7 @@ func setCommand(sess *session.Session) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		sess.Warn(warnings)
 		return awaitAndPrint(ctx, sess, c, req.Name, wait, *f)
 	})
 	return cmd
@@ -61,21 +62,23 @@ func setCommand(sess *session.Session) *cobra.Command {
 const maxAttempts = 5
 
 // update sends req with the share's current access settings, as modified by edit.
-func update(ctx context.Context, c *client.Client, req *client.Change, edit func(*argonv1.ShareExport) error) error {
+func update(
+	ctx context.Context, c *client.Client, req *client.Change, edit func(*argonv1.ShareExport) error,
+) (warnings []string, _ error) {
 	spec := req.Spec.(*argonv1.ShareSpec)
 	req.Fields = append(schema.PopulatedPaths(spec.ProtoReflect(), ""), "export")
 	for attempt := 1; ; attempt++ {
-		v, err := get(ctx, c, req.Name)
+		v, err := client.Get[*argonv1.Share](ctx, c, req.Name)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		spec.Export, req.Revision = v.GetSpec().GetExport(), v.GetMeta().GetRevision()
 		if err := edit(spec.GetExport()); err != nil {
-			return err
+			return nil, err
 		}
-		_, err = client.Set[*argonv1.Share](ctx, c, req)
+		res, err := client.Set[*argonv1.Share](ctx, c, req)
 		if attempt == maxAttempts || client.DetailOf(err).GetReason() != argonv1.ErrorReason_ERROR_REASON_CONFLICT {
-			return err
+			return res.GetWarnings(), err
 		}
 	}
 }

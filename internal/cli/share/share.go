@@ -121,7 +121,7 @@ func awaitAndPrint(ctx context.Context, sess *session.Session, c *client.Client,
 
 // printShare prints a share with the usual columns and the extra ones.
 func printShare(ctx context.Context, sess *session.Session, c *client.Client, name string, f output.Format, extra ...column) error {
-	v, err := get(ctx, c, name)
+	v, err := client.Get[*argonv1.Share](ctx, c, name)
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ create --snapshot". In a Ceph store, it is also in the share's .snap directory.`
 		if err != nil {
 			return err
 		}
-		v, err := get(ctx, c, name)
+		v, err := client.Get[*argonv1.Share](ctx, c, name)
 		if err != nil {
 			return err
 		}
@@ -206,9 +206,4 @@ func serveCommand(sess *session.Session) *cobra.Command {
 			})
 		},
 	}
-}
-
-func get(ctx context.Context, c *client.Client, name string) (*argonv1.Share, error) {
-	res, err := client.Get[*argonv1.Share](ctx, c, name)
-	return res, err
 }

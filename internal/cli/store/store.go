@@ -147,7 +147,7 @@ func await(
 		if err := backoff.Sleep(ctx, 500*time.Millisecond); err != nil {
 			return nil, err
 		}
-		switch next, err := get(ctx, c, name); {
+		switch next, err := client.Get[*argonv1.Store](ctx, c, name); {
 		case err == nil:
 			v = next
 			progress.Set(nextStep(v))
@@ -183,6 +183,11 @@ func setCommand(sess *session.Session) *cobra.Command {
 	addKeyringFlags(cmd, &keyring, &spec.NewUser)
 	cmd.MarkFlagsOneRequired("replicas", "monitors", "keyring")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+		for _, name := range []string{"keyring", "monitors"} {
+			if flag := cmd.Flag(name); flag.Changed && flag.Value.String() == "" {
+				return command.Usagef(cmd, "--%s is empty", name)
+			}
+		}
 		if keyring != "" {
 			if spec.NewUser, spec.Key, err = readKeyring(keyring, spec.GetNewUser()); err != nil {
 				return err
@@ -212,7 +217,7 @@ unchanged.`,
 	force := cmd.Flags().Bool("force", false, "do not wait for servers that are down, or for volumes and shares that are being removed")
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		return sess.ForEach(args, "store %s removed", func(name string) error {
-			v, err := get(ctx, c, name)
+			v, err := client.Get[*argonv1.Store](ctx, c, name)
 			if v.GetStatus().GetDeployment() != nil {
 				err = confirm.Ask(ctx, sess, yes, []string{
 					"The Ceph cluster of store " + name +
@@ -230,9 +235,4 @@ unchanged.`,
 		})
 	})
 	return cmd
-}
-
-func get(ctx context.Context, c *client.Client, name string) (*argonv1.Store, error) {
-	res, err := client.Get[*argonv1.Store](ctx, c, name)
-	return res, err
 }

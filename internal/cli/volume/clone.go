@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
@@ -47,24 +48,10 @@ data is copied in the background, unless --linked is given.`,
 
 func renameCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "rename NAME NEWNAME",
 		Short: "Rename a volume",
 		Long: `Renames a volume. Its snapshots, its clones and a machine that uses it are not
 affected. A volume that an app or a share mounts cannot be renamed.`,
-		Example:           "  argon volume rename db db-old",
-		Args:              command.Takes("NAME", "NEWNAME"),
-		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
+		Example: "  argon volume rename db db-old",
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if args[1] == "" {
-			return command.Usagef(cmd, "NEWNAME is empty")
-		}
-		res, err := client.Set[*argonv1.Volume](ctx, c, &client.Change{Name: args[0], NewName: args[1]})
-		if err != nil {
-			return err
-		}
-		return printVolume(sess, *f, res.GetResource().GetVolume())
-	})
-	return cmd
+	return crud.Commands[*argonv1.Volume]{Session: sess, Columns: Columns(sess)}.Rename(cmd)
 }

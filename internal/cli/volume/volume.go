@@ -36,7 +36,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 }
 
 func createCommand(sess *session.Session) *cobra.Command {
-	req := &argonv1.Volume{Meta: &argonv1.Meta{}, Spec: &argonv1.VolumeSpec{}}
+	spec := &argonv1.VolumeSpec{}
 	size := cliflag.DiskSize()
 	cmd := &cobra.Command{
 		Use:   "create NAME",
@@ -57,42 +57,31 @@ has no snapshots, and ties the machine that uses it to the server.`,
 		Args: command.Takes("NAME"),
 	}
 	var snapshot string
-	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Var(&size, "size", "volume size, such as 20GiB; a plain number means GiB (default: the size of the image or snapshot)")
-	cmd.Flags().Uint32Var(&req.Spec.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
-	cmd.Flags().StringVar(&req.Spec.Image, "image", "", "create the volume as a clone of this image")
+	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "number of replicas in the mirror: 1, 2 or 3 (default 2)")
+	cmd.Flags().StringVar(&spec.Image, "image", "", "create the volume as a clone of this image")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "create the volume as a clone of this snapshot, given as `VOLUME/NAME`")
-	cmd.Flags().BoolVar(&req.Spec.Trust, "trust", false,
+	cmd.Flags().BoolVar(&spec.Trust, "trust", false,
 		"allow containers to mount the file system of the image or snapshot; see argon volume trust")
-	cmd.Flags().StringVar(&req.Spec.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
-	cliflag.AddStorage(cmd, &req.Spec.Storage)
-	cliflag.AddProtection(cmd, &req.Meta.DeletionProtection)
+	cmd.Flags().StringVar(&spec.On, "on", "", "place a local volume on this `SERVER` (default: chosen by the cluster)")
+	cliflag.AddStorage(cmd, &spec.Storage)
 	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
 	completion.Flag(sess, cmd, "snapshot", completion.SnapshotPaths)
 	completion.Flag(sess, cmd, "on", completion.ServerNames)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		if size.Bytes == 0 && req.GetSpec().GetImage() == "" && snapshot == "" {
+		spec.SizeBytes = size.Bytes
+		if size.Bytes == 0 && spec.GetImage() == "" && snapshot == "" {
 			return command.Usagef(cmd, "--size is required unless the volume is a clone of an --image or a --snapshot")
 		}
 		if snapshot != "" {
 			var ok bool
-			if req.Spec.SnapshotVolume, req.Spec.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
+			if spec.SnapshotVolume, spec.Snapshot, ok = snapshotcmd.SplitPath(snapshot); !ok {
 				return command.Usagef(cmd, "--snapshot %q is not VOLUME/NAME", snapshot)
 			}
 		}
-		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, req.GetSpec().GetReplicas()))
+		return cmp.Or(command.Exclusive(cmd, "image", "snapshot"), cliflag.CheckReplicas(cmd, spec.GetReplicas()))
 	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		req.Meta.Name, req.Spec.SizeBytes = args[0], size.Bytes
-		res, err := session.CallWithProgress(ctx, sess, "creating volume "+req.GetMeta().GetName(),
-			c.Resources.CreateResource, client.CreateRequest(req))
-		if err != nil {
-			return err
-		}
-		sess.Warn(res.GetWarnings())
-		return output.PrintOne(sess.Out, *f, res.GetResource().GetVolume(), Columns(sess))
-	})
-	return cmd
+	return crud.Commands[*argonv1.Volume]{Session: sess, Columns: Columns(sess)}.Create(cmd, spec)
 }
 
 func listCommand(sess *session.Session) *cobra.Command {

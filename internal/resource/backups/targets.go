@@ -157,7 +157,7 @@ func deleteTarget(_ context.Context, w standard.Write, t *catalogv1.BackupTarget
 	for v := range w.State.Volumes.Values() { // A live restore outlasts a failed job.
 		if v.GetRestore().GetTarget() == t.GetMeta().GetName() && !v.GetRemoving() {
 			const busy = "backup target %s is in use by the live restore of volume %s: wait for the restore, or remove the volume"
-			return resource.Errorf(resource.ReasonInUse, busy, t.GetMeta().GetName(), v.GetMeta().GetName())
+			return resource.Errorf(resource.ReasonInUse, busy, t.GetMeta().GetName(), record.QualifiedName(v))
 		}
 	}
 	secrets.DeleteInternal(w.State, w.Txn, secretName(t))

@@ -108,6 +108,8 @@ func checkCancelable(st *catalog.State, t *argonv1.Task) error {
 		return resource.Errorf(resource.ReasonNotRunning, "task %s has already ended", name)
 	case !t.GetCancelable():
 		return resource.Errorf(resource.ReasonUnsuitable, "task %s (%s) cannot be canceled", name, t.GetDescription())
+	case st.Volumes.Get(t.GetSubjectId()).GetRecovery() != nil: // See volumes.CancelMove.
+		return resource.Errorf(resource.ReasonBusy, "task %s cannot be canceled while its volume %s", name, record.AwaitsRecovery)
 	}
 	return nil
 }

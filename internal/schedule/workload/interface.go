@@ -36,15 +36,20 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 		}
 	}
 	var list []*argonv1.NetworkInterface
-	for _, n := range wanted {
+	for i, n := range wanted {
 		nic := &argonv1.NetworkInterface{}
 		proto.Merge(nic, n)
+		if i < len(has) && has[i].GetNetworkId() == nic.GetNetworkId() { // Several NICs may be in user mode.
+			assign(nic, has[i].GetMac())
+		}
+		list = append(list, nic)
+	}
+	for _, nic := range list {
 		for _, h := range has {
 			if h.GetNetworkId() == nic.GetNetworkId() {
 				assign(nic, h.GetMac())
 			}
 		}
-		list = append(list, nic)
 	}
 	for i, nic := range list {
 		if i < len(has) {
