@@ -51,6 +51,9 @@ type PruneOptions struct {
 	DryRun bool
 	// Wait is how long to wait for running backups and restores.
 	Wait time.Duration
+	// JobEnded, if not nil, reports whether the job that opened a session is known to have ended. Such a session stays
+	// open until it expires, so Prune leaves the unused chunks to a later prune instead of waiting.
+	JobEnded func(sessionID string) bool
 	// InventoryGrace is how old the inventory must be before chunks that predate it are deleted.
 	InventoryGrace time.Duration
 	// Progress, if not nil, receives the current phase and its progress in bytes. It must be safe for
@@ -244,16 +247,27 @@ func (p *pruner) awaitSessions(ctx context.Context, now time.Time, wait bool) (i
 	}
 	for start := time.Now(); len(open) > 0 && time.Since(start) < p.options.Wait; {
 		p.options.Progress("waiting for running backups and restores", 0, 0)
+		ended := p.endedAmong(open) // This precedes the listing, because a job closes its session before it ends.
 		if err := backoff.Sleep(ctx, sessionPollInterval); err != nil {
 			return false, err
 		}
 		still, revoked, err := p.openSessions(ctx, now.Add(time.Since(start)))
-		if err != nil || revoked {
+		abandoned := slices.ContainsFunc(ended, func(id string) bool { return slices.Contains(still, id) })
+		if err != nil || revoked || abandoned {
 			return false, err
 		}
 		open = slices.DeleteFunc(open, func(id string) bool { return !slices.Contains(still, id) })
 	}
 	return len(open) == 0, nil
+}
+
+func (p *pruner) endedAmong(sessions []string) (ended []string) {
+	for _, id := range sessions {
+		if p.options.JobEnded != nil && p.options.JobEnded(id) {
+			ended = append(ended, id)
+		}
+	}
+	return ended
 }
 
 // openSessions returns the IDs of the open sessions. It deletes the markers of finished backups, and

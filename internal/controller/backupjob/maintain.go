@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"strings"
 	"cmp"
 	"context"
 	"fmt"
@@ -135,13 +136,21 @@ func (j *job) applyRetention(ctx context.Context) error {
 	return j.updateTarget(ctx, func(t *catalogv1.BackupTarget) { backups.ForgetDamage(t, ids...) })
 }
 
+// hasEnded reports whether this cluster has a job with the given name that is no longer active.
+func (j *job) hasEnded(name string) bool {
+	other := j.View.State().BackupJobs.Get(strings.ToUpper(name)) // See backupplan.NewJob.
+	return other != nil && !record.JobActive(other)
+}
+
 // prune removes all expired backups and deletes the unused chunks.
 func (j *job) prune(ctx context.Context) (string, error) {
 	expired, err := j.expired(ctx)
 	if err != nil {
 		return "", err
 	}
-	o := repo.PruneOptions{Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, Progress: j.meter.set}
+	o := repo.PruneOptions{
+		Remove: expired, DryRun: j.spec.GetDryRun(), Wait: manualPruneWait, JobEnded: j.hasEnded, Progress: j.meter.set,
+	}
 	if j.spec.GetStartedBy() == scheduler {
 		o.Wait, o.InventoryGrace = scheduledPruneWait, inventoryGrace
 	}
