@@ -44,7 +44,7 @@ func TestEncryptionAtRest(t *testing.T) {
 	h.Run("echo " + publicText + " >/data/control; sync")
 
 	h.PowerOff()
-	h.searchDisks(map[string]bool{publicText: true, plaintext: false, secretKey: false, dataKey: false, oldKey: false})
+	h.search(h.Disks(), map[string]bool{publicText: true, plaintext: false, secretKey: false, dataKey: false, oldKey: false})
 	h.PowerOn()
 	h.verify("a", "b")
 	if events := h.Run("argon events"); strings.Contains(events, "disk-failed") {
@@ -74,17 +74,19 @@ func TestEncryptedStore(t *testing.T) {
 	h.Run("echo " + publicText + " >/data/control; sync")
 
 	h.PowerOff()
-	h.searchDisks(map[string]bool{publicText: true, plaintext: false, "bluestore block device": false})
+	h.search(h.Disks(), map[string]bool{publicText: true, plaintext: false})
+	// The programs on the other disks contain BlueStore's label too.
+	h.search([]string{filepath.Join(h.dir, "vdd")}, map[string]bool{"aes-xts": true, "bluestore block device": false})
 	h.PowerOn()
 	h.verify("a")
 	h.Run("argon volume rm a --yes && argon store rm big --yes")
 	h.await("wipefs /dev/vdd | wc -c", "^0")
 }
 
-// searchDisks checks which texts are on the raw disks of the stopped host.
-func (h *encryptedHost) searchDisks(expected map[string]bool) {
+// search checks which texts are on some raw disks of the stopped host.
+func (h *encryptedHost) search(disks []string, expected map[string]bool) {
 	for text, want := range expected {
-		if out, _ := exec.Command("grep", append([]string{"-lF", text}, h.Disks()...)...).Output(); len(out) > 0 != want {
+		if out, _ := exec.Command("grep", append([]string{"-lF", text}, disks...)...).Output(); len(out) > 0 != want {
 			h.t.Errorf("%q is on the raw disks %q", text, out)
 		}
 	}
