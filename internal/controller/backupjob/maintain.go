@@ -1,12 +1,12 @@
 package backupjob
 
 import (
-	"strings"
 	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"

@@ -9,11 +9,11 @@ import (
 func TestParseCloudImages(t *testing.T) {
 	const valid = "a:1 amd64 https://example.org/a.img SUMS\n"
 	for text, want := range map[string]string{
-		defaultList:                              "<nil>",
-		valid + valid:                            "listed twice",
-		"a:1 amd64 https://example.org/a.img":    "line 1: want NAME",
-		"a amd64 https://example.org/a.img SUMS": "invalid cloud image",
-		"a:1 vax https://example.org/a.img SUMS": "unknown architecture",
+		defaultList:                                                   "<nil>",
+		valid + valid:                                                 "listed twice",
+		"a:1 amd64 https://example.org/a.img":                         "line 1: want NAME",
+		"a amd64 https://example.org/a.img SUMS":                      "invalid cloud image",
+		"a:1 vax https://example.org/a.img SUMS":                      "unknown architecture",
 		"a:1 amd64 https://example.org/a.img http://example.org/SUMS": "want https URLs",
 		"a:1 amd64 https://user:password@example.org/a.img SUMS":      "without credentials",
 	} {
