@@ -44,7 +44,8 @@ func checkSpec(name string, s *argonv1.ShareSpec) error {
 		return resource.Invalidf("share %s: size %s is too small (want at least %s)",
 			name, humanize.IBytes(s.GetSizeBytes()), humanize.IBytes(minSize))
 	case s.GetStore() != driver.MirrorName && s.GetReplicas() != 0:
-		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s", name, driver.MirrorName, s.GetStore())
+		return resource.Invalidf("share %s: a replica count applies only to the store %s, and not to %s",
+			name, driver.MirrorName, s.GetStore())
 	case s.GetStore() != driver.MirrorName && (s.GetSizeBytes()%resource.MiB != 0 || s.GetSizeBytes() > math.MaxInt64):
 		return resource.Invalidf("share %s: invalid size of %d bytes (want whole MiB, and less than 8 EiB)", name, s.GetSizeBytes())
 	}
