@@ -308,6 +308,7 @@ func TestWait(t *testing.T) {
 	a.expect("", "wait machine m --for up", 2, "invalid goal")
 	a.expect("", "wait machine none", 1, "does not exist")
 	a.expect("", "wait machine none --for removed", 0, "removed")
+	a.expect("", "wait project default", 0, "ready")
 	a.expect("", "wait project default --timeout 0", 0, "ready")
 	a.expect("", "wait machine m --for spec.stopped=yes --timeout 2s", 2, "true or false")
 	report := func(state argonv1.MachineState, reason string) {

@@ -53,16 +53,16 @@ func planPolicy(_ context.Context, w standard.Write, old, p *catalogv1.BackupPol
 	if was.GetSchedule() != spec.GetSchedule() || was.GetTimeZone() != spec.GetTimeZone() || resumed {
 		p.Scheduled = timestamppb.New(w.Env.Now())
 	}
+	if spec.GetPaused() {
+		return nil
+	}
 	target := catalog.Named(&w.State.BackupTargets, spec.GetTarget())
 	w.Txn.Touch(target) // This conflicts with a concurrent change of the target's mode.
 	return checkAllows(target, spec)
 }
 
-// checkAllows returns an error if a target's mode forbids what a policy does.
+// checkAllows returns an error if a target's mode forbids what an active policy does.
 func checkAllows(target *catalogv1.BackupTarget, spec *argonv1.BackupPolicySpec) error {
-	if spec.GetPaused() {
-		return nil
-	}
 	if err := checkDeletable(target); err != nil && spec.GetKeep() != nil {
 		return resource.PrefixError("the policy cannot have retention rules", err)
 	}

@@ -75,8 +75,8 @@ func planTarget(ctx context.Context, w standard.Write, old, t *catalogv1.BackupT
 	if old == nil {
 		return addTarget(ctx, w, t, given)
 	}
-	for _, p := range resource.SortByName(w.State.BackupPolicies.Values()) {
-		if p.GetSpec().GetTarget() != t.GetMeta().GetName() || checkAllows(old, p.GetSpec()) != nil {
+	for _, p := range resource.SortedRecords(&w.State.BackupPolicies) {
+		if p.GetSpec().GetPaused() || p.GetSpec().GetTarget() != t.GetMeta().GetName() || checkAllows(old, p.GetSpec()) != nil {
 			continue
 		}
 		if err := checkAllows(t, p.GetSpec()); err != nil {
