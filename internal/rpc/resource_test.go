@@ -545,15 +545,22 @@ func TestPruneWaitsForOldInstances(t *testing.T) {
 	}
 	app := &catalogv1.App{Meta: &argonv1.Meta{Id: "G", Name: "a"}, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{}}}
 	w.must(w.store.Txn().CreateUnchecked(app).CreateUnchecked(old).Commit(t.Context()))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
 	direct := func(ctx context.Context, _ proto.Message, run func(context.Context) (any, error)) error {
 		_, err := run(ctx)
 		return err
 	}
 	req := &argonv1.PruneRequest{Delete: true, Selector: map[string]string{"a": "b"}, Kind: "volume", Name: "v"}
-	if _, err := apply.NewService(w.env, nil, direct).Prune(ctx, req); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v, want a wait for the instance", err)
+	for timeout := 100 * time.Millisecond; ; timeout *= 2 { // A short timeout may expire before the wait.
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		_, err := apply.NewService(w.env, nil, direct).Prune(ctx, req)
+		expired := ctx.Err() != nil
+		cancel()
+		if !expired {
+			t.Fatalf("got %v, want a wait for the instance", err)
+		}
+		if strings.Contains(fmt.Sprint(err), "wait for the old instances") {
+			return
+		}
 	}
 }
 

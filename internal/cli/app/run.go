@@ -126,6 +126,7 @@ With --timeout, the command keeps waiting for a paused update.
 	f := cliflag.AddFormat(cmd)
 	flags.add(sess, cmd)
 	remove.add(cmd)
+	completion.Flag(sess, cmd, "deny-messaging", completion.Names[*argonv1.App])
 	labels.Add(cmd)
 	cliflag.AddProtectionChange(cmd)
 	wait.Add(cmd)

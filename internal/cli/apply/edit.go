@@ -120,9 +120,7 @@ func replace(
 		return err
 	}
 	sess.Warn(res.GetWarnings())
-	for _, later := range res.GetPendingRestart() {
-		fmt.Fprintf(sess.Err, "%s: takes effect at the next start: %s\n", documents[0], later)
-	}
+	reportPendingRestart(sess, documents[0].String(), res.GetPendingRestart())
 	if now := schema.Unwrap(res.GetResource()); schema.EqualAt(old, now, "meta.last_change") {
 		fmt.Fprintln(sess.Out, documents[0], "unchanged: the edit has no effect")
 		return nil

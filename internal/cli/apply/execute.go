@@ -109,14 +109,18 @@ func runSteps(
 		m := stream.Msg()
 		sess.Warn(m.GetWarnings())
 		maps.Copy(updated, m.GetUpdatedApps())
-		for _, later := range m.GetPendingRestart() {
-			fmt.Fprintf(sess.Err, "%s: takes effect at the next start: %s\n", title(m.GetResource()), later)
-		}
+		reportPendingRestart(sess, title(m.GetResource()), m.GetPendingRestart())
 		if !m.GetFinished() {
 			line = sess.StartProgress(title(m.GetResource()))
 		}
 	}
 	return stream.Err()
+}
+
+func reportPendingRestart(sess *session.Session, subject string, changes []string) {
+	for _, change := range changes {
+		fmt.Fprintf(sess.Err, "%s: takes effect at the next start: %s\n", subject, change)
+	}
 }
 
 // confirmRemovals asks the user to confirm the resources that `argon apply` will remove. It is

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -216,8 +215,9 @@ func (s Service) ResumeMachine(ctx context.Context, req *argonv1.ResumeMachineRe
 			const why = "resuming from a checkpoint replaces the machine's disks, and so requires the editor role"
 			err = resource.Errorf(resource.ReasonNotAllowed, why)
 		default:
-			err = resumeFrom(st, txn, m, req.GetCheckpoint())
-			warnings = dropUnreachableShares(st, m)
+			if err = resumeFrom(st, txn, m, req.GetCheckpoint()); err == nil {
+				warnings = dropUnreachableShares(st, m)
+			}
 		}
 		if err != nil {
 			return err
@@ -460,12 +460,8 @@ func planClone(
 	m.Spec.VolumeIds = nil
 	for i, id := range disks {
 		parent := st.Volumes.Get(id)
-		called := name
-		if i > 0 {
-			called = record.WithSuffix(name, strconv.Itoa(i))
-		}
 		v, err := volumes.PlanCreate(env, st, txn, volumes.CreateOptions{
-			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
+			Name: clonedDiskName(name, i), Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
 			Parent: parent.GetMeta().GetName(), Snapshot: record.Snapshot(parent, c.GetSnapshots()[id]).GetName(),
 		})
 		if err != nil {

@@ -161,16 +161,12 @@ func planCopy(
 	}
 	for i, id := range record.DesiredDisks(source) {
 		parent := st.Volumes.Get(id)
-		called := name
-		if i > 0 {
-			called = record.WithSuffix(name, strconv.Itoa(i))
-		}
 		from := st
 		if req.GetLinked() {
 			from = volumes.WithSnapshotKept(st, parent, snapshot)
 		}
 		v, err := volumes.PlanCreate(env, from, txn, volumes.CreateOptions{
-			Name: called, Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
+			Name: clonedDiskName(name, i), Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
 			Parent: parent.GetMeta().GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
 		})
 		if err != nil {
@@ -193,4 +189,12 @@ func putClone(ctx context.Context, w standard.Write, source, m *catalogv1.Machin
 		return err
 	}
 	return firewall.InheritDenyRules(ctx, w, source, m)
+}
+
+// clonedDiskName returns the name of the volume for a cloned machine's disk, counted from 0.
+func clonedDiskName(machine string, disk int) string {
+	if disk == 0 {
+		return machine
+	}
+	return record.WithSuffix(machine, strconv.Itoa(disk))
 }
