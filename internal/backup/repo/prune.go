@@ -252,39 +252,47 @@ func (p *pruner) awaitSessions(ctx context.Context, now time.Time, wait bool) (i
 			return false, err
 		}
 		still, revoked, err := p.openSessions(ctx, now.Add(time.Since(start)))
-		abandoned := slices.ContainsFunc(ended, func(id string) bool { return slices.Contains(still, id) })
-		if err != nil || revoked || abandoned {
+		if err != nil || revoked {
 			return false, err
 		}
-		open = slices.DeleteFunc(open, func(id string) bool { return !slices.Contains(still, id) })
+		for id := range open {
+			switch silence, ok := still[id]; {
+			case !ok:
+				delete(open, id)
+			case ended[id], silence > 2*heartbeatInterval:
+				return false, nil // Nobody will close this session soon.
+			}
+		}
 	}
 	return len(open) == 0, nil
 }
 
-func (p *pruner) endedAmong(sessions []string) (ended []string) {
-	for _, id := range sessions {
-		if p.options.JobEnded != nil && p.options.JobEnded(id) {
-			ended = append(ended, id)
-		}
+func (p *pruner) endedAmong(sessions map[string]time.Duration) map[string]bool {
+	ended := map[string]bool{}
+	for id := range sessions {
+		ended[id] = p.options.JobEnded != nil && p.options.JobEnded(id)
 	}
 	return ended
 }
 
-// openSessions returns the IDs of the open sessions. It deletes the markers of finished backups, and
-// reports whether it has revoked an expired session.
-func (p *pruner) openSessions(ctx context.Context, now time.Time) (open []string, revoked bool, err error) {
+// openSessions returns the age of each open session's last heartbeat, by ID. It deletes the markers of finished
+// backups, and reports whether it has revoked an expired session.
+func (p *pruner) openSessions(ctx context.Context, now time.Time) (open map[string]time.Duration, revoked bool, err error) {
 	sessions, err := p.sessions(ctx)
 	if err != nil {
 		return nil, false, err
 	}
+	open = map[string]time.Duration{}
 	for id, markers := range sessions {
+		last := slices.MaxFunc(markers, func(a, b backend.Object) int { return a.Modified.Compare(b.Modified) })
+		silence := now.Sub(last.Modified)
 		_, err := p.backend.Stat(ctx, manifestName(id))
 		switch {
 		case err == nil, slices.Contains(p.options.Remove, id):
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, false, err
-		case slices.ContainsFunc(markers, func(o backend.Object) bool { return now.Sub(o.Modified) < SessionTimeout }):
-			open = append(open, id)
+		case silence < SessionTimeout:
+			open[id] = silence
 			continue
 		default:
 			revoked = true

@@ -244,21 +244,30 @@ func TestLateManifestKeepsItsChunks(t *testing.T) {
 }
 
 // A prune that waited for such a session would hold up the target's other prunes for hours.
-func TestPruneDoesNotWaitForAnEndedJob(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r, _ := newRepository(t)
-		b, err := backUp(t.Context(), r, newID(), WriteOptions{}, sourceOf([]byte("data")))
-		check(t, err)
-		abandoned, err := r.Begin(t.Context(), newID())
-		check(t, err)
-		abandoned.Suspend()
-		start := time.Now()
-		result, err := r.Prune(t.Context(), PruneOptions{
-			Remove: []string{b.GetId()}, Wait: time.Hour, JobEnded: func(id string) bool { return id == abandoned.id },
+func TestPruneDoesNotWaitForAnAbandonedSession(t *testing.T) {
+	for name, tt := range map[string]struct {
+		jobEnded bool
+		wait     time.Duration
+	}{
+		"ended job":   {true, sessionPollInterval},
+		"unknown job": {false, 2*heartbeatInterval + sessionPollInterval},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r, _ := newRepository(t)
+			b, err := backUp(t.Context(), r, newID(), WriteOptions{}, sourceOf([]byte("data")))
+			check(t, err)
+			abandoned, err := r.Begin(t.Context(), newID())
+			check(t, err)
+			abandoned.Suspend()
+			start := time.Now()
+			result, err := r.Prune(t.Context(), PruneOptions{
+				Remove: []string{b.GetId()}, Wait: time.Hour,
+				JobEnded: func(id string) bool { return tt.jobEnded && id == abandoned.id },
+			})
+			check(t, err)
+			if waited := time.Since(start); waited != tt.wait || result.DeferredBytes == 0 {
+				t.Errorf("%s: got %+v after %v, want deferred chunks after %v", name, result, waited, tt.wait)
+			}
 		})
-		check(t, err)
-		if waited := time.Since(start); waited != sessionPollInterval || result.DeferredBytes == 0 {
-			t.Errorf("got %+v after %v, want deferred chunks after one poll", result, waited)
-		}
-	})
+	}
 }
