@@ -12,7 +12,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
@@ -44,7 +43,7 @@ func (p *Planner) checkpoint(c *catalogv1.Checkpoint) {
 	case cpReady:
 		consumed := record.ForSuspend(c) && m.GetRun().GetResume().GetCheckpointId() != c.GetMeta().GetId()
 		if (m == nil || consumed || p.backupJobEnded(c.GetBackupJobId())) && !p.neededForResume(c) {
-			p.setCheckpoint(c, cpRemoving, "")
+			p.removeCheckpoint(c)
 		}
 	case cpFailed, cpRemoving:
 		p.discard(c)
@@ -89,9 +88,9 @@ func (p *Planner) failCheckpoint(c *catalogv1.Checkpoint, m *catalogv1.Machine, 
 	p.act(a)
 }
 
-func (p *Planner) setCheckpoint(c *catalogv1.Checkpoint, state argonv1.CheckpointState, why string) {
+func (p *Planner) removeCheckpoint(c *catalogv1.Checkpoint) {
 	next := proto.CloneOf(c)
-	next.State, next.Reason = state, fieldlimit.Truncate(why)
+	next.State, next.Reason = cpRemoving, ""
 	p.st.Checkpoints.Put(c.GetMeta().GetId(), next)
 	p.act(Action{Why: fmt.Sprintf("removing checkpoint %s", c.GetMeta().GetName()), Put: []proto.Message{next}})
 }
@@ -179,7 +178,7 @@ func (p *Planner) schedule(m *catalogv1.Machine) {
 		}
 	}
 	for keep := int(max(1, m.GetSpec().GetCheckpointsKept())); len(ready) > keep; ready = ready[1:] {
-		p.setCheckpoint(ready[0], cpRemoving, "")
+		p.removeCheckpoint(ready[0])
 	}
 	if every == 0 || busy || !record.Running(m) || !record.ToRun(m) || m.GetAssignment().GetMigration() != nil || !due {
 		return

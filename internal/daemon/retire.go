@@ -10,12 +10,17 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
 
-// CheckDeletable returns an error if a directory contains files, but no server has used it.
+// CheckDeletable returns an error if a directory contains files, but no server has used it, or if its
+// encrypted volume is locked.
 func CheckDeletable(dir string) error {
+	if err := luks.CheckMounted(dir); err != nil {
+		return err
+	}
 	if !(paths{dir: dir}).used() && containsFiles(dir) {
 		return fmt.Errorf("%s is not the data directory of a server", dir)
 	}

@@ -7,7 +7,10 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/standard"
 )
 
 // createTestNetworks creates the overlay networks "shop" and "cellar" (isolated), and the bridged
@@ -49,6 +52,26 @@ func (w *fixture) createFloatingIP(name, network, ip, machine string, ports ...u
 	}
 	_, err := createResource[*argonv1.FloatingIP](w, name, &argonv1.FloatingIPSpec{NetworkId: network, Ips: strings.Split(ip, ","), To: to})
 	return err
+}
+
+func TestOnlyARestoredFloatingIPMayLackATarget(t *testing.T) {
+	w := newFixture(t)
+	w.agents()
+	w.createTestNetworks()
+	saved := &catalogv1.FloatingIP{
+		Meta: &argonv1.Meta{Name: "site"},
+		Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{}},
+	}
+	for _, restoring := range []bool{false, true} {
+		err := w.env.Update(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
+			write := standard.Write{Env: w.env, State: st, Txn: txn, Restoring: restoring}
+			_, err := write.Create(t.Context(), networks.FloatingIPKind(), saved)
+			return err
+		})
+		if (err == nil) != restoring {
+			t.Errorf("restoring is %v: got error %v", restoring, err)
+		}
+	}
 }
 
 // A floating IP targets one machine and conflicts with every other use of its address.

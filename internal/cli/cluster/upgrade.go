@@ -66,6 +66,7 @@ command fails and prints the reasons.`,
 		if *f != output.Table {
 			err = output.WriteData(sess.Out, *f, map[string]any{
 				"ready": res.GetReady(), "reasons": append([]string{}, why...), "order": order,
+				"unfinished": res.GetUnfinished(),
 			})
 		}
 		if !res.GetReady() {

@@ -2,9 +2,11 @@ package server
 
 import (
 	"fmt"
+	"os"
 
 	"github.com/spf13/cobra"
 
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -33,7 +35,12 @@ Argon again. To retire a server, first run ` + "`argon server rm`" + ` on anothe
 		if cmd.Flags().Changed("server") {
 			return command.Usagef(cmd, "--server does not apply: run this command on the host itself")
 		}
-		return nil
+		if !cmd.Flags().Changed("dir") {
+			sess.Dir = client.DefaultDir // The installed server ignores $ARGON_DIR.
+			return nil
+		}
+		_, err := os.Stat(sess.Dir)
+		return err
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		word, data := "uninstall", fmt.Sprintf("The data in %s is kept.", sess.Dir)

@@ -78,6 +78,9 @@ func planFloatingIP(ctx context.Context, w standard.Write, old, a *catalogv1.Flo
 	} else if proto.Equal(old.GetSpec(), a.GetSpec()) {
 		return nil
 	}
+	if w.Restoring && a.GetSpec().GetTo().GetMachineId() == "" {
+		return nil // The controller had deleted the instance that was its target.
+	}
 	if err := planTarget(w.State, w.Txn, a); err != nil {
 		return err
 	}

@@ -2,13 +2,11 @@ package backend
 
 import (
 	"context"
-	"errors"
 	"io"
-	"io/fs"
 
 	"github.com/argon-cluster/argon/internal/agent"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
-	"github.com/argon-cluster/argon/internal/agent/machine"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // Consoles opens the consoles of this server's guests; see resource.Consoles.
@@ -24,10 +22,7 @@ func (c Consoles) LastOutput(machineID string) ([]byte, error) {
 
 // Open implements resource.Consoles.
 func (c Consoles) Open(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
-	g, err := c.Agent.Guest(machineID)
-	if errors.Is(err, machine.ErrNotHere) {
-		return nil, fs.ErrNotExist
-	}
+	g, err := find[hypervisor.Guest](c.Agent, machineID)
 	if err != nil {
 		return nil, err
 	}

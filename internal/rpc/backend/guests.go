@@ -15,8 +15,8 @@ import (
 type Guests struct{ Agent *agent.Agent }
 
 // find returns a machine's guest as T, or an error if the guest does not support that interface.
-func find[T any](g Guests, machineID string) (capability T, err error) {
-	guest, err := g.Agent.Guest(machineID)
+func find[T any](a *agent.Agent, machineID string) (capability T, err error) {
+	guest, err := a.Guest(machineID)
 	if errors.Is(err, machine.ErrNotHere) {
 		return capability, fs.ErrNotExist
 	}
@@ -28,7 +28,7 @@ func find[T any](g Guests, machineID string) (capability T, err error) {
 
 // Display implements resource.Guests.
 func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteCloser, error) {
-	guest, err := find[hypervisor.Screen](g, machineID)
+	guest, err := find[hypervisor.Screen](g.Agent, machineID)
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func (g Guests) Display(ctx context.Context, machineID string) (io.ReadWriteClos
 
 // Screenshot implements resource.Guests.
 func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error) {
-	guest, err := find[hypervisor.Screen](g, machineID)
+	guest, err := find[hypervisor.Screen](g.Agent, machineID)
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +46,7 @@ func (g Guests) Screenshot(ctx context.Context, machineID string) ([]byte, error
 
 // Freeze implements resource.Guests.
 func (g Guests) Freeze(ctx context.Context, machineID string) error {
-	guest, err := find[hypervisor.Freezer](g, machineID)
+	guest, err := find[hypervisor.Freezer](g.Agent, machineID)
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (g Guests) Freeze(ctx context.Context, machineID string) error {
 
 // Thaw implements resource.Guests.
 func (g Guests) Thaw(ctx context.Context, machineID string) error {
-	guest, err := find[hypervisor.Freezer](g, machineID)
+	guest, err := find[hypervisor.Freezer](g.Agent, machineID)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (g Guests) Thaw(ctx context.Context, machineID string) error {
 
 // Reset implements resource.Guests.
 func (g Guests) Reset(ctx context.Context, machineID string) error {
-	guest, err := find[hypervisor.Guest](g, machineID)
+	guest, err := find[hypervisor.Guest](g.Agent, machineID)
 	if err != nil {
 		return err
 	}

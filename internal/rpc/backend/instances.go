@@ -2,19 +2,16 @@ package backend
 
 import (
 	"context"
-	"errors"
 	"io/fs"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/agent"
-	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/host/logfile"
-	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // Instances implements resource.Instances.
@@ -48,14 +45,7 @@ func (c Instances) ReadLog(ctx context.Context, copyID string, q logfile.Query, 
 
 // Exec implements resource.Instances.
 func (c Instances) Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error) {
-	g, err := c.Agent.Guest(copyID)
-	if errors.Is(err, machine.ErrNotHere) {
-		return container.Exit{}, fs.ErrNotExist
-	}
-	if err != nil {
-		return container.Exit{}, err
-	}
-	inside, err := hypervisor.As[containerdriver.Executor](g)
+	inside, err := find[containerdriver.Executor](c.Agent, copyID)
 	if err != nil {
 		return container.Exit{}, err
 	}
