@@ -62,10 +62,11 @@ func TestOnlyARestoredFloatingIPMayLackATarget(t *testing.T) {
 		Meta: &argonv1.Meta{Name: "site"},
 		Spec: &argonv1.FloatingIPSpec{NetworkId: "office", Ips: []string{"192.0.2.50"}, To: &argonv1.FloatingIPTarget{}},
 	}
+	ctx := resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Admin})
 	for _, restoring := range []bool{false, true} {
-		err := w.env.Update(t.Context(), func(st *catalog.State, txn *catalog.Txn) error {
+		err := w.env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 			write := standard.Write{Env: w.env, State: st, Txn: txn, Restoring: restoring}
-			_, err := write.Create(t.Context(), networks.FloatingIPKind(), saved)
+			_, err := write.Create(ctx, networks.FloatingIPKind(), saved)
 			return err
 		})
 		if (err == nil) != restoring {

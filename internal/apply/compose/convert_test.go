@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 func TestMain(m *testing.M) {
@@ -63,16 +64,16 @@ func TestConvert(t *testing.T) {
 	}{
 		{"names", web("") + "  My_DB: {image: 'db:${TAG}'}", `name: my-shop-my-db .*aliases: - my_db .*imageId: db:7`, ""},
 		{"unset variable", web("user: $NOBODY"), ``, `"NOBODY" variable is not set`},
-		{"environment", web("env_file: app.env, environment: [B=inline, TAG, UNSET]"), `environment: - A=file - B=inline - TAG=7 replace`, ""},
+		{"environment", web("env_file: app.env, environment: [B=inline, TAG, UNSET]"), `environment: - A=file - B=inline - TAG=7 health`, ""},
 		{"extends", web("extends: {file: base.yaml, service: base}"), `user: www`, "./state is replaced"},
 		{"include", web("") + "include: [base.yaml]", `name: my-shop-base`, "./state is replaced"},
 		{"entrypoint", web("entrypoint: a, command: b 'c d'"), `command: - a arguments: - b - c d`, ""},
-		{"empty entrypoint", web("entrypoint: [], command: b"), `command: - b replace`, ""},
+		{"empty entrypoint", web("entrypoint: [], command: b"), `command: - b health`, ""},
 		{"default memory", "services: {web: {image: app}}", `memoryBytes: 2GiB .*memoryReservationBytes: 256MiB`, "web (2.0 GiB)"},
 		{"memory reservation", web("mem_limit: 1g, mem_reservation: 32m"), `memoryBytes: 1GiB .*memoryReservationBytes: 32MiB`, ""},
 		{"limits", web("deploy: {resources: {limits: {cpus: 0.1, memory: 1.5G}}}"), `memoryBytes: 1536MiB .*cpuPercent: 10 `, ""},
 		{"health check", web("healthcheck: {test: a b, retries: 5}"), `- /bin/sh - -c - a b interval: 30s timeout: 30s retries: 5`, ""},
-		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app replace`, ""},
+		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app health: noRestart: true updateOrder`, ""},
 		{"job", web("depends_on: {init: {condition: service_completed_successfully}}") + "  init: {image: app, restart: 'on-failure:3'}", `tasks: 1 retries: 3 .*condition: completed`, ""},
 		{"server without restarts", web("restart: 'no', ports: ['80:80']"), `instances: 1`, "restarts after every exit"},
 		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1`, "port 80 is not published"},
@@ -86,13 +87,13 @@ func TestConvert(t *testing.T) {
 		{"writable directory", web("volumes: ['./conf:/etc/app']"), `mode: "0755" writable: true .*path: /etc/app noCopy: true`, "replaced by the volume"},
 		{"writable file", web("volumes: ['./app.env:/a']"), `path: /a mode: "0644" writable: true .*-files-\{instance} path: /a subPath: app-env`, "is copied to"},
 		{"file in a share", web("volumes: ['./app.env:/d/a', 'db:/d'], scale: 2") + "volumes: {db: {}}", `path: /d/a shares`, "writes to it will fail"},
-		{"data directory", web("volumes: ['./data:/data']"), `imageId: app volumes: - name: my-shop-data-\w+ path: /data replace`, "replaced by the volume"},
+		{"data directory", web("volumes: ['./data:/data']"), `imageId: app health: noRestart: true volumes: - name: my-shop-data-\w+ path: /data replace`, "replaced by the volume"},
 		{"built image", web("") + "  api: {build: src}", `imageId: my_shop-api:latest`, "does not build"},
-		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app replace`, "./src is not mounted"},
+		{"source code", web("build: src, volumes: ['./src:/src']"), `imageId: app health: noRestart: true updateOrder`, "./src is not mounted"},
 		{"secret", web("secrets: [{source: s, target: t, uid: '5', mode: 0440}]") + "secrets: {s: {environment: TOKEN}}", `path: /run/secrets/t uid: 5 mode: "0440" .*YWJj`, ""},
 		{"file outside the project", web("secrets: [s]") + "secrets: {s: {file: links/passwd}}", ``, "/etc/passwd is copied"},
 		{"config", web("configs: [c]") + "configs: {c: {content: abc}}", `path: /c .*YWJj`, ""},
-		{"extension", web("x-argon: {template: {priority: high}}"), `imageId: app priority: high`, ""},
+		{"extension", web("x-argon: {template: {priority: high}}"), `imageId: app health: noRestart: true priority: high`, ""},
 		{"unsupported key", web("deploy: {update_config: {delay: 1s}}"), ``, "services.web.deploy.update_config.delay: ignored"},
 		{"disabled service", web("privileged: false") + "  debug: {image: app, profiles: [debug], runtime: other}", ``, ""},
 	} {
@@ -114,6 +115,36 @@ func TestConvert(t *testing.T) {
 				t.Errorf("a conversion in another directory differs:\n%v\n%v", res, again)
 			}
 		})
+	}
+}
+
+func TestDockerDefaults(t *testing.T) {
+	const missing, always = argonv1.PullPolicy_PULL_POLICY_MISSING, argonv1.PullPolicy_PULL_POLICY_ALWAYS
+	for _, tt := range []struct {
+		keys                   string
+		startsFirst, noRestart bool
+		pull                   argonv1.PullPolicy
+	}{
+		{"", false, true, missing},
+		{"healthcheck: {test: a}, pull_policy: always", false, true, always},
+		{"deploy: {update_config: {order: start-first}}", true, true, missing},
+		{"x-argon: {template: {container: {health: {noRestart: false, port: 80}}}}", false, false, missing},
+		{"restart: 'no'", false, false, missing},
+	} {
+		res, err := convert(t, web(tt.keys))
+		if err != nil {
+			t.Fatal(err)
+		}
+		documents, err := apply.Parse([]*argonv1.ManifestFile{res.GetManifest()}, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		app := documents[len(documents)-1] // It follows its network.
+		spec, pull := app.Request.(*argonv1.App).GetSpec(), res.GetManifest().GetPullPolicies()["my-shop-web"]
+		noRestart := spec.GetTemplate().GetContainer().GetHealth().GetNoRestart()
+		if appplan.StartsFirst(spec) != tt.startsFirst || noRestart != tt.noRestart || pull != tt.pull {
+			t.Errorf("%+v: got spec %v and pull policy %v", tt, spec, pull)
+		}
 	}
 }
 

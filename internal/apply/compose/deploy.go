@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
 const (
@@ -169,5 +170,12 @@ func (s *service) setUpdatePolicy() {
 		s.spec.OnUpdateFailure = argonv1.OnUpdateFailure_ON_UPDATE_FAILURE_PAUSE
 	default:
 		s.warn(s.key("deploy.update_config.failure_action"), "%s is ignored: a failed update pauses or rolls back", update.FailureAction)
+	}
+}
+
+// stopFirstByDefault keeps an update from overlapping two instances, because Docker never does that unless it is asked to.
+func (s *service) stopFirstByDefault() {
+	if appplan.StartsFirst(s.spec) {
+		s.spec.UpdateOrder = cmp.Or(s.spec.GetUpdateOrder(), argonv1.UpdateOrder_UPDATE_ORDER_STOP_FIRST)
 	}
 }

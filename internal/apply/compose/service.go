@@ -52,8 +52,8 @@ func (c *converter) newService(config types.ServiceConfig, awaits map[string]boo
 	s.setProcess()
 	s.setNameResolution()
 	s.setSecurity()
-	s.setHealthCheck()
 	s.setMode(c.project)
+	s.setHealthCheck()
 	s.setDependencies(c.project)
 	s.setResources()
 	s.setPlacement()
@@ -72,9 +72,9 @@ func (s *service) setImage(project string) {
 		s.pull = argonv1.PullPolicy_PULL_POLICY_NEVER
 	case policy == types.PullPolicyAlways:
 		s.pull = argonv1.PullPolicy_PULL_POLICY_ALWAYS
-	case policy == types.PullPolicyMissing, policy == types.PullPolicyIfNotPresent:
+	case policy == "", policy == types.PullPolicyMissing, policy == types.PullPolicyIfNotPresent:
 		s.pull = argonv1.PullPolicy_PULL_POLICY_MISSING
-	case policy != "":
+	default:
 		s.warn(s.key("pull_policy"), "%s is ignored: every apply checks the registry for a new image", policy)
 	}
 }
@@ -149,11 +149,9 @@ func (s *service) setSecurity() {
 	}
 }
 
+// setHealthCheck keeps an unhealthy instance running, as Docker does. That also applies to the image's HEALTHCHECK.
 func (s *service) setHealthCheck() {
-	h := s.HealthCheck
-	if h == nil {
-		return
-	}
+	h := cmp.Or(s.HealthCheck, &types.HealthCheckConfig{})
 	if h.Disable || len(h.Test) > 0 && h.Test[0] == "NONE" {
 		s.container.Health = &argonv1.HealthCheck{Disabled: true}
 		return
@@ -172,7 +170,8 @@ func (s *service) setHealthCheck() {
 		check.Interval = cmp.Or(check.GetInterval(), durationpb.New(defaultProbeInterval))
 		check.Timeout = cmp.Or(check.GetTimeout(), durationpb.New(defaultProbeTimeout))
 	}
-	if proto.Size(check) > 0 {
+	if proto.Size(check) > 0 || s.spec.GetJob() == nil { // Any option would make a job run the image's check.
+		check.NoRestart = true
 		s.container.Health = check
 	}
 }

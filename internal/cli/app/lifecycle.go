@@ -154,8 +154,8 @@ func healthCell(v *argonv1.App) output.Cell {
 	switch {
 	case v.GetStatus().GetUsesImageHealthCheck():
 		text = "the image's HEALTHCHECK"
-	case h == nil || h.GetDisabled():
-		text = "none"
+	case !appplan.HasProbe(h):
+		return output.Plain("none")
 	case h.GetHttpPath() != "":
 		text = fmt.Sprintf("http:%d%s", h.GetPort(), h.GetHttpPath())
 	case h.GetPort() != 0:

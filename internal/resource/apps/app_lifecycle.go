@@ -20,7 +20,7 @@ import (
 func checkHealth(st *catalog.State, is resource.Object, c *argonv1.Container) error {
 	h := c.GetHealth()
 	switch path := h.GetHttpPath(); {
-	case h == nil, proto.Equal(h, &argonv1.HealthCheck{Disabled: true}):
+	case h == nil, proto.Equal(h, &argonv1.HealthCheck{Disabled: true}), proto.Equal(h, &argonv1.HealthCheck{NoRestart: true}):
 		return nil
 	case h.GetDisabled():
 		return resource.Invalidf("%s: invalid health check: a disabled check cannot have a probe or options", is)

@@ -74,7 +74,7 @@ export const dependencyName = (d: AppDependency) =>
 export function probeName({ spec, status }: App): string {
   const health = spec?.template?.container?.health;
   if (status?.usesImageHealthCheck) return "The image's HEALTHCHECK";
-  if (!health || health.disabled) return "None";
+  if (!health || !(health.port || health.command.length)) return "None";
   if (health.port) return `${health.httpPath ? "http" : "tcp"}:${health.port}${health.httpPath}`;
   return `exec:${health.command.join(" ")}`;
 }
