@@ -90,7 +90,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 		return nil, err
 	}
 	server.MemberId, _ = m.catalogEtcd.ID()
-	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster, Apps: etcd.AppClient{Paths: m.Paths}}
+	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster, Server: server, Apps: etcd.AppClient{Paths: m.Paths}}
 	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil, m.Paths); err != nil {
 		return nil, err
 	}

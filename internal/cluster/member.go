@@ -501,6 +501,16 @@ func (m *Member) NewClientFor(ctx context.Context, s *argonv1.Server) (*clientv3
 	return etcd.NewClient(creds, p.Client.Endpoints(), m.scaleTimeout, nil)
 }
 
+// StartRecords returns the records of the cluster and of this server, as they were when the member started. It needs no
+// quorum. The caller must not modify them.
+func (m *Member) StartRecords() (*argonv1.Cluster, *argonv1.Server, error) {
+	p, err := m.activeSession()
+	if err != nil {
+		return nil, nil, err
+	}
+	return p.Cluster, p.Server, nil
+}
+
 // Server reads this server's record.
 func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
 	p, err := m.activeSession()

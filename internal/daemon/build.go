@@ -124,19 +124,16 @@ type components struct {
 	dataAddress string
 }
 
-// build constructs the components of a member whose catalog is open. It does not start them.
+// build constructs the components of a member whose catalog is open. It does not start them. It must not read the
+// catalog, because quorum may have been lost again, and an error here stops the server.
 func (s *server) build(ctx context.Context) (m *components, err error) {
 	id := s.member.ID()
 	m = &components{serverID: id, store: s.member.Store(), gate: lease.NewGate(boottime.Now)}
-	about, err := m.store.Cluster(ctx)
+	about, own, err := s.member.StartRecords()
 	if err != nil {
 		return nil, err
 	}
 	clusterID := about.GetId()
-	own, err := m.store.Servers.Get(ctx, id)
-	if err != nil {
-		return nil, err
-	}
 	m.dataAddress = own.GetDataAddress()
 	m.view = catalog.NewView(m.store, s.Log).From(catalog.Source{
 		ServerID: id, Whole: s.candidate().HoldsWhole,

@@ -50,8 +50,9 @@ type Session struct {
 	Client      *clientv3.Client
 	Apps        AppClient
 	Store       *catalog.Store
-	// Cluster is the cluster record as it was when this server started.
+	// Cluster and Server are the records of the cluster and of this server, as they were when this server started.
 	Cluster *argonv1.Cluster
+	Server  *argonv1.Server
 }
 
 const openTimeout = 5 * time.Second
@@ -88,7 +89,7 @@ func (p *Session) tryOpen(ctx context.Context) error {
 	if err := p.CheckMembership(s); err != nil {
 		return err
 	}
-	p.Store, p.Cluster = store, c
+	p.Store, p.Cluster, p.Server = store, c, s
 	return nil
 }
 
