@@ -149,16 +149,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	s := &server{
-		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
-		metrics: metrics.New(o.Version, o.Log), restart: func() { end(ErrRestart) },
-		ready: make(chan struct{}), stopped: make(chan struct{}),
-	}
-	s.enrollment = enrollment.New(enrollment.Options{
-		Member: s.member, Address: o.Address, ExplicitAddress: g.explicitAddress, Listen: s.listenAt,
-		Ready: s.ready, Stopped: s.stopped, Restart: s.restart, Log: o.Log,
-	})
-	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, StateFile: s.paths.nics(), Log: o.Log})
+	s := newServer(o, g, func() { end(ErrRestart) })
 	if err := s.nics.Restore(ctx); err != nil {
 		o.Log.Error("failed to restore NIC configuration", "err", err)
 	}
@@ -199,6 +190,20 @@ type server struct {
 	mu    sync.Mutex
 	parts *resource.Env
 	peers rpc.Peers
+}
+
+func newServer(o Options, g *prerequisites, restart func()) *server {
+	s := &server{
+		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
+		metrics: metrics.New(o.Version, o.Log), restart: restart,
+		ready: make(chan struct{}), stopped: make(chan struct{}),
+	}
+	s.enrollment = enrollment.New(enrollment.Options{
+		Member: s.member, Address: o.Address, ExplicitAddress: g.explicitAddress, Listen: s.listenAt,
+		Ready: s.ready, Stopped: s.stopped, Restart: s.restart, Log: o.Log,
+	})
+	s.nics = hostnic.New(hostnic.Options{ServerID: s.member.ID, StateFile: s.paths.nics(), Log: o.Log})
+	return s
 }
 
 // run serves until ctx is done. It opens every port first, so that a port in use is reported at

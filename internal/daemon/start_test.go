@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/certs"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
+	"github.com/argon-cluster/argon/internal/hypervisor/fake"
 )
 
 // statusRecorder is a Supervisor that records the status lines for the service manager.
@@ -74,6 +75,26 @@ func TestWaitsForClock(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+// A server that has just opened the catalog can lose quorum again, which must not stop it.
+func TestBuildNeedsNoQuorum(t *testing.T) {
+	o := Options{
+		Dir: t.TempDir(), RunDir: t.TempDir(), Address: fmt.Sprintf("127.%d.%d.1", 64+rand.IntN(128), rand.IntN(256)),
+		Hypervisor: &fake.Hypervisor{}, Supervisor: nopSupervisor{}, Log: slog.New(slog.DiscardHandler),
+	}
+	g, err := acquirePrerequisites(t.Context(), &o)
+	must(t, err)
+	defer g.lock.Close()
+	s := newServer(o, g, func() {})
+	_, err = s.member.Init(t.Context(), &argonv1.InitRequest{ClusterName: "test", ServerName: "s1"})
+	must(t, err)
+	defer s.stopMember()
+	expired, cancel := context.WithTimeout(t.Context(), 0) // Every read of the catalog now times out.
+	defer cancel()
+	m, err := s.build(expired)
+	must(t, err)
+	m.close(o.Log)
 }
 
 func TestIsTransient(t *testing.T) {
