@@ -112,7 +112,7 @@ needs-ci:
 
 .PHONY: needs-long
 needs-long: needs-ci $(SEAWEEDFS)
-	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime
+	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime smbd=samba
 	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld
 
 $(SEAWEEDFS):

@@ -69,13 +69,17 @@ func allFields(m protoreflect.Message) map[string]any {
 }
 
 // Encode returns the document of a resource, starting with a separator. Unlike an export,
-// the document of a secret includes its value, if the request has one.
+// it includes the value of a secret and the password of an external share, if the request has them.
 func Encode(request schema.Object, d Directives) ([]byte, error) {
 	i := slices.IndexFunc(kinds, func(k kind) bool { return k.resource == schema.KindOf(request) })
 	if i < 0 {
 		return nil, fmt.Errorf("the kind %s has no documents", schema.KindOf(request))
 	}
 	fields := append(yaml.MapSlice{{Key: "kind", Value: kinds[i].name()}}, encodeDocument(request)...)
+	if e, _ := request.(*argonv1.ExternalShare); e.GetSpec().GetPassword() != "" {
+		spec := &fields[len(fields)-1]
+		spec.Value = append(spec.Value.(yaml.MapSlice), yaml.MapItem{Key: "password", Value: e.GetSpec().GetPassword()})
+	}
 	if d.Replace {
 		fields = append(fields, yaml.MapItem{Key: keyReplace, Value: true})
 	}

@@ -31,6 +31,7 @@ const (
 	KindTask         = "task"
 	KindNotifier     = "notifier"
 	KindDevicePool   = "device-pool"
+	KindExternalShare = "external-share"
 	KindBackupTarget = "backup-target"
 	KindBackupPolicy = "backup-policy"
 	KindBackupJob    = "backup-job"
@@ -131,6 +132,9 @@ var (
 	devicePools = named[*catalogv1.DevicePool](KindDevicePool).
 			in(func(st *State) *Records[*catalogv1.DevicePool] { return &st.DevicePools }, nameLinks).
 			asLeaf()
+	externalShares = named[*catalogv1.ExternalShare](KindExternalShare).
+			in(func(st *State) *Records[*catalogv1.ExternalShare] { return &st.ExternalShares }, nameLinks).
+			asLeaf()
 	backupTargets = named[*catalogv1.BackupTarget](KindBackupTarget).
 			in(func(st *State) *Records[*catalogv1.BackupTarget] { return &st.BackupTargets }, nameLinks).
 			asLeaf().
@@ -208,7 +212,7 @@ var (
 var kinds = []kind{
 	servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores,
 	projects, users, groups, credentials, tasks, notifiers, devicePools, backupTargets, backupPolicies, backupJobs,
-	clients, tokens, leases, volumeStatus, usage,
+	externalShares, clients, tokens, leases, volumeStatus, usage,
 }
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.

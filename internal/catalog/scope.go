@@ -142,6 +142,7 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	}
 	for _, use := range m.GetSpec().GetShares() {
 		c.add(KindApp, NamedIn(&c.st.Apps, m.GetMeta().GetProject(), use.GetName()).GetMeta().GetId())
+		c.add(KindExternalShare, NamedIn(&c.st.ExternalShares, "", use.GetExternal()).GetMeta().GetId())
 	}
 	for _, use := range m.GetSpec().GetContainer().GetSecrets() {
 		if AssignedTo(m, c.serverID) {

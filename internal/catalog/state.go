@@ -41,6 +41,7 @@ type State struct {
 	Notifiers    Records[*catalogv1.Notifier]
 	DevicePools  Records[*catalogv1.DevicePool]
 
+	ExternalShares Records[*catalogv1.ExternalShare]
 	BackupTargets  Records[*catalogv1.BackupTarget]
 	BackupPolicies Records[*catalogv1.BackupPolicy]
 	BackupJobs     Records[*argonv1.BackupJob]

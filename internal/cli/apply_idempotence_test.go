@@ -37,6 +37,7 @@ var baseDocuments = map[string][]string{
 		`spec: {image: app-disk, container: {imageId: app-disk}}`,
 		`spec: {image: debian, stopped: true, startOrder: 1}`,
 	},
+	"external-share": {`spec: {nfs: "nas:/media"}`, `spec: {smb: //nas/media, username: me}`, `spec: {hostPath: /srv, servers: [s1]}`},
 	"device-pool": {
 		`spec: {pciIds: ["10de:2204"]}`,
 		`spec: {usbIds: ["0529:0001"]}`,
@@ -47,6 +48,7 @@ var baseDocuments = map[string][]string{
 	},
 	"app": {
 		`spec: {template: {container: {imageId: app}}}`,
+		`spec: {template: {container: {imageId: app}, shares: [{external: sample, path: /nas}]}}`,
 		`spec: {instances: 3, template: {container: {imageId: app}}}`,
 		`spec: {job: {schedule: "0 3 * * *"}, template: {container: {imageId: app}}}`,
 		`spec: {template: {container: {bus: true}}}`,
@@ -145,6 +147,12 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"DevicePoolSpec.usb_ids":           {`["0529:0002"]`},
 	"DevicePoolSpec.locations":         {`[s2, s1]`},
 	"DevicePoolSpec.projects":          {`[default]`},
+	"ExternalShareSpec.nfs": {`"[2001:DB8::1]:/other/"`},
+	"ExternalShareSpec.smb": {`//nas/other`},
+	"ExternalShareSpec.host_path": {`/srv//other`},
+	"ExternalShareSpec.servers": {`[s2, s1]`},
+	"ExternalShareSpec.projects": {`[default]`},
+	"ExternalShareSpec.password_secret": nil, // TestApplyBackupTarget covers such fields.
 	"DirectBoot.kernel":                {`kernel`},
 	"DirectBoot.initrd":                {`initrd`},
 	"MachineSpec.system_uuid":          {`8c5f7c1e-3b52-4d0a-9f11-0123456789ab`},
@@ -167,6 +175,7 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	"AppVolume.path":                   {`/srv//data/`},
 	"ShareSpec.snapshot_share":         {`files`},
 	"ShareGrant.cidr":                  {`192.0.2.7`, `"2001:DB8::/32"`},
+	"ShareMount.external": {`other`},
 	"ShareMount.name":                  {`files`},
 	"ShareMount.path":                  {`/srv//files/`},
 	"ShareSpec.memory_bytes":           {`1GiB`},

@@ -139,6 +139,10 @@ func (s *apiServer) addFixtures() {
 		s.must(store.Images.Create(ctx, i))
 	}
 	s.must(store.Txn().CreateUnchecked(&catalogv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
+	for _, name := range []string{"sample", "other"} {
+		e := &catalogv1.ExternalShare{Meta: meta(name), Spec: &argonv1.ExternalShareSpec{Smb: "//nas/" + name}}
+		s.must(store.Txn().CreateUnchecked(e).Commit(ctx))
+	}
 	for _, name := range []string{"key", "cert"} {
 		s.must(store.Secrets.Create(ctx, &catalogv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
 	}
@@ -177,6 +181,7 @@ func (s *apiServer) reset(keep *catalog.State) {
 	for {
 		st, txn := s.state(), s.parts.Store.Txn()
 		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) + deleteNew(txn, &st.DevicePools, &keep.DevicePools) +
+			deleteNew(txn, &st.ExternalShares, &keep.ExternalShares) +
 			deleteNew(txn, &st.BackupPolicies, &keep.BackupPolicies) + deleteNew(txn, &st.BackupTargets, &keep.BackupTargets) +
 			deleteNew(txn, &st.Notifiers, &keep.Notifiers) + deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
 			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks) + deleteNew(txn, &st.Users, &keep.Users) + deleteNew(txn, &st.Groups, &keep.Groups)

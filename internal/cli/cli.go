@@ -34,6 +34,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/devicepool"
 	"github.com/argon-cluster/argon/internal/cli/disk"
 	"github.com/argon-cluster/argon/internal/cli/events"
+	"github.com/argon-cluster/argon/internal/cli/externalshare"
 	"github.com/argon-cluster/argon/internal/cli/firewall"
 	"github.com/argon-cluster/argon/internal/cli/floatingip"
 	"github.com/argon-cluster/argon/internal/cli/helper"
@@ -117,8 +118,8 @@ several), or to a remote cluster after "argon login".`,
 	flags.StringVar(&sess.Certs, "certs", "",
 		"`DIR` that holds the login or client certificate, and the server list for remote access (default $ARGON_CERTS or ~/.config/argon)")
 	addGroup(root, "Workloads and resources", machine.NewCommand(sess), image.NewCommand(sess),
-		registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), snapshot.NewCommand(sess),
-		checkpoint.NewCommand(sess), backup.NewCommand(sess),
+		registry.NewCommand(sess), volume.NewCommand(sess), share.NewCommand(sess), externalshare.NewCommand(sess),
+		snapshot.NewCommand(sess), checkpoint.NewCommand(sess), backup.NewCommand(sess),
 		app.NewCommand(sess), cp.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
 		apply.NewEditCommand(sess), apply.NewExplainCommand(sess), apply.NewWaitCommand(sess),

@@ -208,7 +208,8 @@ func (p *Planner) endMigration(m *catalogv1.Machine, why string) {
 // created, or returns "" if there is none. A share gets its file server last.
 func (p *Planner) waitsForShare(m *catalogv1.Machine) string {
 	for _, use := range m.GetSpec().GetShares() {
-		if use.GetPath() != "" && catalog.NamedIn(&p.st.Machines, m.GetMeta().GetProject(), use.GetName()) == nil {
+		needsServer := use.GetPath() != "" && use.GetExternal() == ""
+		if needsServer && catalog.NamedIn(&p.st.Machines, m.GetMeta().GetProject(), use.GetName()) == nil {
 			return fmt.Sprintf("share %s is still being created", use.GetName())
 		}
 	}

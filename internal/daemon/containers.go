@@ -2,15 +2,21 @@ package daemon
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/argon-cluster/argon/internal/agent/app"
+	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/helpers"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
+	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // This file constructs the components that run app instances.
@@ -40,6 +46,7 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 	}
 	return containerdriver.New(containerdriver.Options{
 		Runner: s.runner, Engine: engine, ServerMounts: m.mounts, Log: s.Log,
+		OpenHostNetwork: s.openHostNetwork,
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return m.appImages.Unpacked(ctx, m.images, id)
 		},
@@ -48,7 +55,12 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 		},
 		Shares: func(ctx context.Context, guestID string, to *container.Spec) error {
 			st, id := m.view.State(), machine.MachineOf(guestID)
-			return app.AddShares(ctx, st, m.ceph, st.Machines.Get(id), s.paths.guestDirs().Container(id), to)
+			instance := st.Machines.Get(id)
+			if err := app.AddShares(ctx, st, m.ceph, instance, s.paths.guestDirs().Container(id), to); err != nil {
+				return err
+			}
+			password := func(name string) (string, error) { return m.secrets.Password(ctx, instance, name) }
+			return app.PrepareExternalMounts(ctx, to.Shares, password)
 		},
 		Secrets: func(ctx context.Context, guestID string, to *container.Spec) error {
 			resolved, err := m.secrets.Resolve(ctx, m.view.State().Machines.Get(machine.MachineOf(guestID)))
@@ -56,4 +68,19 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 			return err
 		},
 	}), engine, nil
+}
+
+// openHostNetwork implements containerdriver.Options.OpenHostNetwork.
+func (s *server) openHostNetwork(pid int) error {
+	if s.NoOutboundReason != "" { // The shim may then be in the daemon's own cgroup.
+		return errors.New("use the host network: " + s.NoOutboundReason)
+	}
+	dir, err := cgroup.DirOf(pid)
+	if err == nil {
+		err = loopback.Exempt(dir, s.clusterPorts(cephnode.PortsBlocked(s.paths.cephSockets()), nil), layout.MarkHostNetwork)
+	}
+	if err != nil {
+		return fmt.Errorf("use the host network: %w", err)
+	}
+	return nil
 }

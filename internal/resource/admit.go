@@ -2,6 +2,7 @@ package resource
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -74,8 +76,7 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 			return err
 		}
 		if !admin {
-			devices := CheckDevicePools(st, project.GetMeta().GetName(), tenancy.SpecOf(w.Old), tenancy.SpecOf(w.New))
-			if err := cmp.Or(devices, checkHostAccess(st, project, w)); err != nil {
+			if err := checkHostAccess(st, project, w); err != nil {
 				return err
 			}
 			if err := tenancy.CheckRecordSize(w); err != nil {
@@ -152,7 +153,8 @@ func AdmitAutomatic(st *catalog.State, txn *catalog.Txn, app *catalogv1.App) err
 	if has.GetBus() && !had.GetBus() || !containsAll(had.GetDevices(), has.GetDevices()) {
 		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, tenancy.Reserved(st, app))
 	}
-	if err := checkGrants(st, project, is, catalog.Write{Old: old, New: app}); err != nil {
+	named := checkNamedGrants(st, tenancy.SpecOf(old), tenancy.SpecOf(app))
+	if err := cmp.Or(named, checkGrants(st, project, is, catalog.Write{Old: old, New: app})); err != nil {
 		return err
 	}
 	return admit(st, txn, true)
@@ -252,15 +254,32 @@ func errNotGranted(is Object, need tenancy.Need, project *catalogv1.Project) err
 		Suggest(RemedyWith(ActionAllowHostAccess, catalog.KindProject, name, record.FormatEnum(need.Feature)))
 }
 
-// CheckDevicePools rejects new devices from pools that are not granted to the project. The error does not reveal whether
-// a pool exists (A2). A machine keeps the devices that a cluster admin gave it.
-func CheckDevicePools(st *catalog.State, project string, old, next *argonv1.MachineSpec) error {
-	had := slices.Clone(old.GetDevicePools())
+// CheckRequestedGrants applies checkNamedGrants to a request. A kind calls it first, because the errors that precede
+// admission would reveal which device pools and external shares exist (A2).
+func CheckRequestedGrants(ctx context.Context, st *catalog.State, old, next *argonv1.MachineSpec) error {
+	if len(next.GetDevicePools())+len(next.GetShares()) == 0 || IsClusterAdmin(ctx, st) {
+		return nil
+	}
+	return checkNamedGrants(st, old, next)
+}
+
+// checkNamedGrants rejects new uses of the device pools and external shares that are not granted to the selected project.
+// A workload keeps what a cluster admin gave it. A changed mount is new, because it may reach other files.
+func checkNamedGrants(st *catalog.State, old, next *argonv1.MachineSpec) error {
+	const notGranted = "a cluster admin has not granted %s %.64q to project %s"
+	project, had := record.ProjectName(st.Project()), slices.Clone(old.GetDevicePools())
 	for _, name := range next.GetDevicePools() {
 		if i := slices.Index(had, name); i >= 0 {
 			had = slices.Delete(had, i, i+1)
 		} else if !slices.Contains(placement.DevicePool(st, name).GetSpec().GetProjects(), project) {
-			return Errorf(ReasonNotAllowed, "a cluster admin has not granted device pool %.64q to project %s", name, project)
+			return Errorf(ReasonNotAllowed, notGranted, "device pool", name, project)
+		}
+	}
+	for _, use := range next.GetShares() {
+		name := use.GetExternal()
+		isNew := name != "" && !containsAll(old.GetShares(), []*argonv1.ShareMount{use})
+		if isNew && !slices.Contains(sharerecord.External(st, name).GetSpec().GetProjects(), project) {
+			return Errorf(ReasonNotAllowed, notGranted, "external share", name, project)
 		}
 	}
 	return nil
@@ -270,6 +289,9 @@ func CheckDevicePools(st *catalog.State, project string, old, next *argonv1.Mach
 // features that a cluster admin gave it.
 func checkHostAccess(st *catalog.State, project *catalogv1.Project, w catalog.Write) error {
 	is := Object{w.Kind, w.New.(record.Named).GetMeta().GetName()}
+	if err := checkNamedGrants(st, tenancy.SpecOf(w.Old), tenancy.SpecOf(w.New)); err != nil {
+		return err
+	}
 	if what := cmp.Or(tenancy.Reserved(st, w.Old), tenancy.Reserved(st, w.New)); what != "" {
 		return Errorf(ReasonNotAllowed, "%s: only a cluster admin may manage %s", is, what)
 	}

@@ -149,6 +149,21 @@ var kindSamples = map[string]kindSample{
 			`{"roles": [{"role": 1, "project": "none"}]}`: `"none" does not exist`,
 		},
 	},
+	"external-share": {
+		first:  `{"nfs": "nas:/media", "options": ["vers=3"], "projects": ["shop"]}`,
+		second: `{"smb": "//[2001:db8::1]/scans", "username": "argon", "readOnly": true}`,
+		invalid: map[string]string{
+			`{}`:                                            "one of nfs, smb, host_path",
+			`{"nfs": "nas"}`:                                "want HOST:/PATH",
+			`{"smb": "//nas/"}`:                             "want //HOST/SHARE",
+			`{"hostPath": "/srv/../proc"}`:                  "invalid host path",
+			`{"hostPath": "/srv", "servers": ["none"]}`:     `server "none" does not exist`,
+			`{"nfs": "nas:/", "servers": ["s1"]}`:           "only a host path",
+			`{"nfs": "nas:/", "options": ["soft,addr=::"]}`: "such as vers=3",
+			`{"smb": "//nas/a", "options": ["pass=x"]}`:     "option pass is not allowed",
+			`{"smb": "//nas/a", "password": "x"}`:           "needs an SMB user",
+		},
+	},
 	"device-pool": {
 		first:  `{"pciIds": ["10de:2204"], "projects": ["shop"]}`,
 		second: `{"usbIds": ["0529:0001"], "description": "dongles"}`,

@@ -6,7 +6,7 @@
 // share's clients from the catalog belongs in share/sharerecord. See docs/decisions/0087.
 //
 // A share in a Ceph store is a CephFS subvolume instead, which apps and servers mount directly; see
-// share/cephmount and docs/decisions/0090.
+// share/cephmount and docs/decisions/0090. An external share has no file server; see share/externalmount.
 package share
 
 import (
@@ -87,6 +87,8 @@ type Mount struct {
 	Seed bool `json:"seed,omitempty"`
 	// Ceph, if set, makes the client mount the share's subvolume instead of using NFS.
 	Ceph *CephAccess `json:"ceph,omitempty"`
+	// External, if set, makes the client mount files outside the cluster. Address is then unset.
+	External *External `json:"external,omitempty"`
 }
 
 // Source returns the mount's source, such as "10.0.0.5:/".

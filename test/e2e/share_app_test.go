@@ -13,6 +13,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
+//go:embed testdata/share-host.sh
+var shareHostScript string
+
 //go:embed testdata/app-shares.sh
 var appSharesScript string
 
@@ -44,7 +47,7 @@ func TestAppSharesOnDebian(t *testing.T) {
 		Modules: shareHostModules,
 		Timeout: 30 * time.Minute, RealTime: true,
 	}
-	t.Log(host.Run(t, appSharesScript))
+	t.Log(host.Run(t, shareHostScript+appSharesScript))
 }
 
 // joinShareHost adds an emulated server with Debian's kernel to a cluster, and waits until the server

@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -951,9 +952,11 @@ type ConvertComposeRequest struct {
 	// Variables for interpolation, as NAME=VALUE. They override those in the file ".env".
 	Environment []string `protobuf:"bytes,5,rep,name=environment,proto3" json:"environment,omitempty"`
 	// The profiles to enable.
-	Profiles      []string `protobuf:"bytes,6,rep,name=profiles,proto3" json:"profiles,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Profiles []string `protobuf:"bytes,6,rep,name=profiles,proto3" json:"profiles,omitempty"`
+	// The external shares that the project may use for its bind mounts and volumes.
+	ExternalShares []*ExternalShare `protobuf:"bytes,7,rep,name=external_shares,json=externalShares,proto3" json:"external_shares,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ConvertComposeRequest) Reset() {
@@ -1024,6 +1027,13 @@ func (x *ConvertComposeRequest) GetEnvironment() []string {
 func (x *ConvertComposeRequest) GetProfiles() []string {
 	if x != nil {
 		return x.Profiles
+	}
+	return nil
+}
+
+func (x *ConvertComposeRequest) GetExternalShares() []*ExternalShare {
+	if x != nil {
+		return x.ExternalShares
 	}
 	return nil
 }
@@ -1390,7 +1400,7 @@ var File_argon_v1_apply_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_apply_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/apply_service.proto\x12\bargon.v1\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\"\xff\x02\n" +
+	"\x1cargon/v1/apply_service.proto\x12\bargon.v1\x1a\x1dargon/v1/external_share.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x1bbuf/validate/validate.proto\"\xff\x02\n" +
 	"\fManifestFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\acontent\x18\x02 \x01(\fB\x03\x80\x01\x01R\acontent\x12S\n" +
@@ -1471,14 +1481,15 @@ const file_argon_v1_apply_service_proto_rawDesc = "" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
-	"\rPruneResponse\"\xdf\x01\n" +
+	"\rPruneResponse\"\xac\x02\n" +
 	"\x15ConvertComposeRequest\x12,\n" +
 	"\x05files\x18\x01 \x03(\v2\x16.argon.v1.ManifestFileR\x05files\x12#\n" +
 	"\rcompose_files\x18\x02 \x03(\tR\fcomposeFiles\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x1c\n" +
 	"\tdirectory\x18\x04 \x01(\tR\tdirectory\x12%\n" +
 	"\venvironment\x18\x05 \x03(\tB\x03\x80\x01\x01R\venvironment\x12\x1a\n" +
-	"\bprofiles\x18\x06 \x03(\tR\bprofiles\"\xf1\x01\n" +
+	"\bprofiles\x18\x06 \x03(\tR\bprofiles\x12K\n" +
+	"\x0fexternal_shares\x18\a \x03(\v2\x17.argon.v1.ExternalShareB\t\xbaH\x06\x92\x01\x03\x10\xe8\aR\x0eexternalShares\"\xf1\x01\n" +
 	"\x16ConvertComposeResponse\x122\n" +
 	"\bmanifest\x18\x01 \x01(\v2\x16.argon.v1.ManifestFileR\bmanifest\x12J\n" +
 	"\bselector\x18\x02 \x03(\v2..argon.v1.ConvertComposeResponse.SelectorEntryR\bselector\x12\x1a\n" +
@@ -1568,6 +1579,7 @@ var file_argon_v1_apply_service_proto_goTypes = []any{
 	nil,                            // 26: argon.v1.ListDocumentsRequest.SelectorEntry
 	(*AppVolume)(nil),              // 27: argon.v1.AppVolume
 	(PullPolicy)(0),                // 28: argon.v1.PullPolicy
+	(*ExternalShare)(nil),          // 29: argon.v1.ExternalShare
 }
 var file_argon_v1_apply_service_proto_depIdxs = []int32{
 	19, // 0: argon.v1.ManifestFile.archive_digests:type_name -> argon.v1.ManifestFile.ArchiveDigestsEntry
@@ -1591,31 +1603,32 @@ var file_argon_v1_apply_service_proto_depIdxs = []int32{
 	0,  // 18: argon.v1.PruneRequest.files:type_name -> argon.v1.ManifestFile
 	23, // 19: argon.v1.PruneRequest.selector:type_name -> argon.v1.PruneRequest.SelectorEntry
 	0,  // 20: argon.v1.ConvertComposeRequest.files:type_name -> argon.v1.ManifestFile
-	0,  // 21: argon.v1.ConvertComposeResponse.manifest:type_name -> argon.v1.ManifestFile
-	24, // 22: argon.v1.ConvertComposeResponse.selector:type_name -> argon.v1.ConvertComposeResponse.SelectorEntry
-	25, // 23: argon.v1.Document.labels:type_name -> argon.v1.Document.LabelsEntry
-	26, // 24: argon.v1.ListDocumentsRequest.selector:type_name -> argon.v1.ListDocumentsRequest.SelectorEntry
-	14, // 25: argon.v1.ListDocumentsResponse.resources:type_name -> argon.v1.Document
-	15, // 26: argon.v1.WatchDocumentsRequest.query:type_name -> argon.v1.ListDocumentsRequest
-	14, // 27: argon.v1.WatchDocumentsResponse.resources:type_name -> argon.v1.Document
-	28, // 28: argon.v1.ManifestFile.PullPoliciesEntry.value:type_name -> argon.v1.PullPolicy
-	6,  // 29: argon.v1.ApplyService.PlanApply:input_type -> argon.v1.PlanApplyRequest
-	8,  // 30: argon.v1.ApplyService.Apply:input_type -> argon.v1.ApplyRequest
-	10, // 31: argon.v1.ApplyService.Prune:input_type -> argon.v1.PruneRequest
-	12, // 32: argon.v1.ApplyService.ConvertCompose:input_type -> argon.v1.ConvertComposeRequest
-	15, // 33: argon.v1.ApplyService.ListDocuments:input_type -> argon.v1.ListDocumentsRequest
-	17, // 34: argon.v1.ApplyService.WatchDocuments:input_type -> argon.v1.WatchDocumentsRequest
-	7,  // 35: argon.v1.ApplyService.PlanApply:output_type -> argon.v1.PlanApplyResponse
-	9,  // 36: argon.v1.ApplyService.Apply:output_type -> argon.v1.ApplyResponse
-	11, // 37: argon.v1.ApplyService.Prune:output_type -> argon.v1.PruneResponse
-	13, // 38: argon.v1.ApplyService.ConvertCompose:output_type -> argon.v1.ConvertComposeResponse
-	16, // 39: argon.v1.ApplyService.ListDocuments:output_type -> argon.v1.ListDocumentsResponse
-	18, // 40: argon.v1.ApplyService.WatchDocuments:output_type -> argon.v1.WatchDocumentsResponse
-	35, // [35:41] is the sub-list for method output_type
-	29, // [29:35] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	29, // 21: argon.v1.ConvertComposeRequest.external_shares:type_name -> argon.v1.ExternalShare
+	0,  // 22: argon.v1.ConvertComposeResponse.manifest:type_name -> argon.v1.ManifestFile
+	24, // 23: argon.v1.ConvertComposeResponse.selector:type_name -> argon.v1.ConvertComposeResponse.SelectorEntry
+	25, // 24: argon.v1.Document.labels:type_name -> argon.v1.Document.LabelsEntry
+	26, // 25: argon.v1.ListDocumentsRequest.selector:type_name -> argon.v1.ListDocumentsRequest.SelectorEntry
+	14, // 26: argon.v1.ListDocumentsResponse.resources:type_name -> argon.v1.Document
+	15, // 27: argon.v1.WatchDocumentsRequest.query:type_name -> argon.v1.ListDocumentsRequest
+	14, // 28: argon.v1.WatchDocumentsResponse.resources:type_name -> argon.v1.Document
+	28, // 29: argon.v1.ManifestFile.PullPoliciesEntry.value:type_name -> argon.v1.PullPolicy
+	6,  // 30: argon.v1.ApplyService.PlanApply:input_type -> argon.v1.PlanApplyRequest
+	8,  // 31: argon.v1.ApplyService.Apply:input_type -> argon.v1.ApplyRequest
+	10, // 32: argon.v1.ApplyService.Prune:input_type -> argon.v1.PruneRequest
+	12, // 33: argon.v1.ApplyService.ConvertCompose:input_type -> argon.v1.ConvertComposeRequest
+	15, // 34: argon.v1.ApplyService.ListDocuments:input_type -> argon.v1.ListDocumentsRequest
+	17, // 35: argon.v1.ApplyService.WatchDocuments:input_type -> argon.v1.WatchDocumentsRequest
+	7,  // 36: argon.v1.ApplyService.PlanApply:output_type -> argon.v1.PlanApplyResponse
+	9,  // 37: argon.v1.ApplyService.Apply:output_type -> argon.v1.ApplyResponse
+	11, // 38: argon.v1.ApplyService.Prune:output_type -> argon.v1.PruneResponse
+	13, // 39: argon.v1.ApplyService.ConvertCompose:output_type -> argon.v1.ConvertComposeResponse
+	16, // 40: argon.v1.ApplyService.ListDocuments:output_type -> argon.v1.ListDocumentsResponse
+	18, // 41: argon.v1.ApplyService.WatchDocuments:output_type -> argon.v1.WatchDocumentsResponse
+	36, // [36:42] is the sub-list for method output_type
+	30, // [30:36] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_apply_service_proto_init() }
@@ -1623,6 +1636,7 @@ func file_argon_v1_apply_service_proto_init() {
 	if File_argon_v1_apply_service_proto != nil {
 		return
 	}
+	file_argon_v1_external_share_proto_init()
 	file_argon_v1_image_proto_init()
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_permission_proto_init()

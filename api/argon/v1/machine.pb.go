@@ -2012,7 +2012,7 @@ type MachineSpec struct {
 	// The HTTP or TFTP URL for network boot. It applies in networks in which Argon assigns the IP
 	// addresses.
 	BootUrl string `protobuf:"bytes,22,opt,name=boot_url,json=bootUrl,proto3" json:"boot_url,omitempty"`
-	// The shares that the workload may use. It must have a NIC in the network of each.
+	// The shares that the workload may use. It must have a NIC in the network of each share that is not external.
 	Shares []*ShareMount `protobuf:"bytes,23,rep,name=shares,proto3" json:"shares,omitempty"`
 	// If set, the hypervisor loads this kernel instead of running a boot loader from a disk.
 	DirectBoot *DirectBoot `protobuf:"bytes,24,opt,name=direct_boot,json=directBoot,proto3" json:"direct_boot,omitempty"`
@@ -2474,7 +2474,7 @@ func (x *DirectBoot) GetCommandLine() string {
 // ShareMount grants a workload access to a share, and mounts the share.
 type ShareMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The share's name.
+	// The share's name. Empty if external is set.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The absolute mount path. A machine mounts the share through cloud-init, so its path can be set
 	// only at creation. For a machine, an empty path grants access without mounting the share.
@@ -2482,7 +2482,12 @@ type ShareMount struct {
 	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// For apps only: if the share is empty, seed it with the files that the image has at the mount
 	// path.
-	Seed          bool `protobuf:"varint,4,opt,name=seed,proto3" json:"seed,omitempty"`
+	Seed bool `protobuf:"varint,4,opt,name=seed,proto3" json:"seed,omitempty"`
+	// For apps only: the name of an external share.
+	External string `protobuf:"bytes,5,opt,name=external,proto3" json:"external,omitempty"`
+	// The directory or the file within the external share to mount. Empty means all of it. A writable mount creates a
+	// missing directory.
+	SubPath       string `protobuf:"bytes,6,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2543,6 +2548,20 @@ func (x *ShareMount) GetSeed() bool {
 		return x.Seed
 	}
 	return false
+}
+
+func (x *ShareMount) GetExternal() string {
+	if x != nil {
+		return x.External
+	}
+	return ""
+}
+
+func (x *ShareMount) GetSubPath() string {
+	if x != nil {
+		return x.SubPath
+	}
+	return ""
 }
 
 // ServerMount is the place at which a server mounts a share in its own file system.
@@ -2999,8 +3018,11 @@ type Container struct {
 	// The memory that a server reserves for an instance. 0 means its whole memory limit. If the server runs out of memory,
 	// the kernel first kills the processes of instances that reserve less than their limit. Quotas count the limit.
 	MemoryReservationBytes uint64 `protobuf:"varint,77,opt,name=memory_reservation_bytes,json=memoryReservationBytes,proto3" json:"memory_reservation_bytes,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// Use the server's network interfaces instead of NICs. The app then has no networks, published ports or DNS name, and
+	// reaches the cluster services only through their sockets in /run/argon.
+	HostNetwork   bool `protobuf:"varint,78,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -3290,6 +3312,13 @@ func (x *Container) GetMemoryReservationBytes() uint64 {
 		return x.MemoryReservationBytes
 	}
 	return 0
+}
+
+func (x *Container) GetHostNetwork() bool {
+	if x != nil {
+		return x.HostNetwork
+	}
+	return false
 }
 
 // TmpfsMount is a file system in memory. Its content counts towards the container's memory limit.
@@ -5428,14 +5457,17 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x05imageR\x06kernel\x12#\n" +
 	"\x06initrd\x18\x02 \x01(\tB\v\x9a\xb5\x18\a\n" +
 	"\x05imageR\x06initrd\x12+\n" +
-	"\fcommand_line\x18\x03 \x01(\tB\b\xbaH\x05r\x03(\xff\aR\vcommandLine:\x04\xe8\xb5\x18\x01\"z\n" +
+	"\fcommand_line\x18\x03 \x01(\tB\b\xbaH\x05r\x03(\xff\aR\vcommandLine:\x04\xe8\xb5\x18\x01\"\xdc\x01\n" +
 	"\n" +
 	"ShareMount\x12\x1f\n" +
 	"\x04name\x18\x01 \x01(\tB\v\x9a\xb5\x18\a\n" +
 	"\x05shareR\x04name\x12\x1a\n" +
 	"\x04path\x18\x02 \x01(\tB\x06\x8a\xb6\x18\x02\b\x01R\x04path\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x12\n" +
-	"\x04seed\x18\x04 \x01(\bR\x04seed\">\n" +
+	"\x04seed\x18\x04 \x01(\bR\x04seed\x120\n" +
+	"\bexternal\x18\x05 \x01(\tB\x14\x9a\xb5\x18\x10\n" +
+	"\x0eexternal-shareR\bexternal\x12.\n" +
+	"\bsub_path\x18\x06 \x01(\tB\x13\xbaH\x10r\x0e(\x80\b2\t^\\P{Cc}*$R\asubPath\">\n" +
 	"\vServerMount\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\"\x81\x01\n" +
@@ -5470,7 +5502,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\x95\r\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xbe\r\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5520,7 +5552,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\vdns_options\x18L \x03(\tB\t\xbaH\x06\x92\x01\x03\x10\x80\x01R\n" +
 	"dnsOptions\x12G\n" +
 	"\x18memory_reservation_bytes\x18M \x01(\x04B\r\xbaH\n" +
-	"\xd8\x01\x012\x05(\x80\x80\x80\x02R\x16memoryReservationBytes\x1a:\n" +
+	"\xd8\x01\x012\x05(\x80\x80\x80\x02R\x16memoryReservationBytes\x12'\n" +
+	"\fhost_network\x18N \x01(\bB\x04\xe0\xb5\x18\n" +
+	"R\vhostNetwork\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +

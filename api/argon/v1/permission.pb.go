@@ -366,21 +366,25 @@ const (
 	HostAccess_HOST_ACCESS_SPOOFING HostAccess = 8
 	// Machines that can run their own hypervisor, which exposes much more of KVM to the guest.
 	HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION HostAccess = 9
+	// Apps that use the server's network interfaces. They can listen on any free port, reach the server's loopback
+	// addresses, and bypass the firewall.
+	HostAccess_HOST_ACCESS_HOST_NETWORK HostAccess = 10
 )
 
 // Enum value maps for HostAccess.
 var (
 	HostAccess_name = map[int32]string{
-		0: "HOST_ACCESS_UNSPECIFIED",
-		1: "HOST_ACCESS_EMULATION",
-		2: "HOST_ACCESS_CAPABILITIES",
-		3: "HOST_ACCESS_SHARE_MOUNTS",
-		4: "HOST_ACCESS_XEN_KERNELS",
-		5: "HOST_ACCESS_LOW_PORTS",
-		6: "HOST_ACCESS_CPU_PINNING",
-		7: "HOST_ACCESS_HUGE_PAGES",
-		8: "HOST_ACCESS_SPOOFING",
-		9: "HOST_ACCESS_NESTED_VIRTUALIZATION",
+		0:  "HOST_ACCESS_UNSPECIFIED",
+		1:  "HOST_ACCESS_EMULATION",
+		2:  "HOST_ACCESS_CAPABILITIES",
+		3:  "HOST_ACCESS_SHARE_MOUNTS",
+		4:  "HOST_ACCESS_XEN_KERNELS",
+		5:  "HOST_ACCESS_LOW_PORTS",
+		6:  "HOST_ACCESS_CPU_PINNING",
+		7:  "HOST_ACCESS_HUGE_PAGES",
+		8:  "HOST_ACCESS_SPOOFING",
+		9:  "HOST_ACCESS_NESTED_VIRTUALIZATION",
+		10: "HOST_ACCESS_HOST_NETWORK",
 	}
 	HostAccess_value = map[string]int32{
 		"HOST_ACCESS_UNSPECIFIED":           0,
@@ -393,6 +397,7 @@ var (
 		"HOST_ACCESS_HUGE_PAGES":            7,
 		"HOST_ACCESS_SPOOFING":              8,
 		"HOST_ACCESS_NESTED_VIRTUALIZATION": 9,
+		"HOST_ACCESS_HOST_NETWORK":          10,
 	}
 )
 
@@ -643,7 +648,7 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x12ACCESS_ROLE_VIEWER\x10\x01\x12\x18\n" +
 	"\x14ACCESS_ROLE_OPERATOR\x10\x02\x12\x16\n" +
 	"\x12ACCESS_ROLE_EDITOR\x10\x03\x12\x15\n" +
-	"\x11ACCESS_ROLE_ADMIN\x10\x04*\xb2\x02\n" +
+	"\x11ACCESS_ROLE_ADMIN\x10\x04*\xd0\x02\n" +
 	"\n" +
 	"HostAccess\x12\x1b\n" +
 	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
@@ -655,7 +660,9 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x17HOST_ACCESS_CPU_PINNING\x10\x06\x12\x1a\n" +
 	"\x16HOST_ACCESS_HUGE_PAGES\x10\a\x12\x18\n" +
 	"\x14HOST_ACCESS_SPOOFING\x10\b\x12%\n" +
-	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t:V\n" +
+	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t\x12\x1c\n" +
+	"\x18HOST_ACCESS_HOST_NETWORK\x10\n" +
+	":V\n" +
 	"\n" +
 	"permission\x12\x1e.google.protobuf.MethodOptions\x18ц\x03 \x01(\v2\x14.argon.v1.PermissionR\n" +
 	"permissionB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"

@@ -43,6 +43,7 @@ type Resource struct {
 	//	*Resource_Image
 	//	*Resource_Volume
 	//	*Resource_Share
+	//	*Resource_ExternalShare
 	//	*Resource_Machine
 	//	*Resource_App
 	//	*Resource_FirewallRule
@@ -191,6 +192,15 @@ func (x *Resource) GetShare() *Share {
 	return nil
 }
 
+func (x *Resource) GetExternalShare() *ExternalShare {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_ExternalShare); ok {
+			return x.ExternalShare
+		}
+	}
+	return nil
+}
+
 func (x *Resource) GetMachine() *Machine {
 	if x != nil {
 		if x, ok := x.Kind.(*Resource_Machine); ok {
@@ -302,6 +312,10 @@ type Resource_Share struct {
 	Share *Share `protobuf:"bytes,17,opt,name=share,proto3,oneof"`
 }
 
+type Resource_ExternalShare struct {
+	ExternalShare *ExternalShare `protobuf:"bytes,19,opt,name=external_share,json=externalShare,proto3,oneof"`
+}
+
 type Resource_Machine struct {
 	Machine *Machine `protobuf:"bytes,15,opt,name=machine,proto3,oneof"`
 }
@@ -351,6 +365,8 @@ func (*Resource_Image) isResource_Kind() {}
 func (*Resource_Volume) isResource_Kind() {}
 
 func (*Resource_Share) isResource_Kind() {}
+
+func (*Resource_ExternalShare) isResource_Kind() {}
 
 func (*Resource_Machine) isResource_Kind() {}
 
@@ -1191,7 +1207,7 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\xf7\x06\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x1dargon/v1/external_share.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\xb9\a\n" +
 	"\bResource\x12-\n" +
 	"\anetwork\x18\x04 \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x12-\n" +
 	"\aproject\x18\b \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12'\n" +
@@ -1204,7 +1220,8 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x06secret\x18\v \x01(\v2\x10.argon.v1.SecretH\x00R\x06secret\x12'\n" +
 	"\x05image\x18\r \x01(\v2\x0f.argon.v1.ImageH\x00R\x05image\x12*\n" +
 	"\x06volume\x18\x0e \x01(\v2\x10.argon.v1.VolumeH\x00R\x06volume\x12'\n" +
-	"\x05share\x18\x11 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x12-\n" +
+	"\x05share\x18\x11 \x01(\v2\x0f.argon.v1.ShareH\x00R\x05share\x12@\n" +
+	"\x0eexternal_share\x18\x13 \x01(\v2\x17.argon.v1.ExternalShareH\x00R\rexternalShare\x12-\n" +
 	"\amachine\x18\x0f \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
 	"\x03app\x18\x10 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12=\n" +
 	"\rfirewall_rule\x18\x05 \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x127\n" +
@@ -1354,14 +1371,15 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*Image)(nil),                  // 26: argon.v1.Image
 	(*Volume)(nil),                 // 27: argon.v1.Volume
 	(*Share)(nil),                  // 28: argon.v1.Share
-	(*Machine)(nil),                // 29: argon.v1.Machine
-	(*App)(nil),                    // 30: argon.v1.App
-	(*FirewallRule)(nil),           // 31: argon.v1.FirewallRule
-	(*FloatingIP)(nil),             // 32: argon.v1.FloatingIP
-	(*Notifier)(nil),               // 33: argon.v1.Notifier
-	(*BackupTarget)(nil),           // 34: argon.v1.BackupTarget
-	(*BackupPolicy)(nil),           // 35: argon.v1.BackupPolicy
-	(*fieldmaskpb.FieldMask)(nil),  // 36: google.protobuf.FieldMask
+	(*ExternalShare)(nil),          // 29: argon.v1.ExternalShare
+	(*Machine)(nil),                // 30: argon.v1.Machine
+	(*App)(nil),                    // 31: argon.v1.App
+	(*FirewallRule)(nil),           // 32: argon.v1.FirewallRule
+	(*FloatingIP)(nil),             // 33: argon.v1.FloatingIP
+	(*Notifier)(nil),               // 34: argon.v1.Notifier
+	(*BackupTarget)(nil),           // 35: argon.v1.BackupTarget
+	(*BackupPolicy)(nil),           // 36: argon.v1.BackupPolicy
+	(*fieldmaskpb.FieldMask)(nil),  // 37: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	18, // 0: argon.v1.Resource.network:type_name -> argon.v1.Network
@@ -1375,43 +1393,44 @@ var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	26, // 8: argon.v1.Resource.image:type_name -> argon.v1.Image
 	27, // 9: argon.v1.Resource.volume:type_name -> argon.v1.Volume
 	28, // 10: argon.v1.Resource.share:type_name -> argon.v1.Share
-	29, // 11: argon.v1.Resource.machine:type_name -> argon.v1.Machine
-	30, // 12: argon.v1.Resource.app:type_name -> argon.v1.App
-	31, // 13: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
-	32, // 14: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
-	33, // 15: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
-	34, // 16: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
-	35, // 17: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
-	0,  // 18: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 19: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	14, // 20: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
-	0,  // 21: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	15, // 22: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	16, // 23: argon.v1.WatchResourcesRequest.filter:type_name -> argon.v1.WatchResourcesRequest.FilterEntry
-	0,  // 24: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 25: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 26: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 27: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	36, // 28: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 29: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	17, // 30: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
-	1,  // 31: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 32: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 33: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 34: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 35: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 36: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 37: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 38: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 39: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 40: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 41: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 42: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	37, // [37:43] is the sub-list for method output_type
-	31, // [31:37] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	29, // 11: argon.v1.Resource.external_share:type_name -> argon.v1.ExternalShare
+	30, // 12: argon.v1.Resource.machine:type_name -> argon.v1.Machine
+	31, // 13: argon.v1.Resource.app:type_name -> argon.v1.App
+	32, // 14: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
+	33, // 15: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
+	34, // 16: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	35, // 17: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
+	36, // 18: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	0,  // 19: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 20: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	14, // 21: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
+	0,  // 22: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	15, // 23: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	16, // 24: argon.v1.WatchResourcesRequest.filter:type_name -> argon.v1.WatchResourcesRequest.FilterEntry
+	0,  // 25: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 26: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 27: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 28: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	37, // 29: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 30: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	17, // 31: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	1,  // 32: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 33: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 34: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 35: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 36: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 37: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 38: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 39: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 40: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 41: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 42: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 43: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	38, // [38:44] is the sub-list for method output_type
+	32, // [32:38] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1423,6 +1442,7 @@ func file_argon_v1_resource_service_proto_init() {
 	file_argon_v1_app_proto_init()
 	file_argon_v1_backup_proto_init()
 	file_argon_v1_device_pool_proto_init()
+	file_argon_v1_external_share_proto_init()
 	file_argon_v1_firewall_proto_init()
 	file_argon_v1_floating_ip_proto_init()
 	file_argon_v1_image_proto_init()
@@ -1446,6 +1466,7 @@ func file_argon_v1_resource_service_proto_init() {
 		(*Resource_Image)(nil),
 		(*Resource_Volume)(nil),
 		(*Resource_Share)(nil),
+		(*Resource_ExternalShare)(nil),
 		(*Resource_Machine)(nil),
 		(*Resource_App)(nil),
 		(*Resource_FirewallRule)(nil),

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,16 +44,16 @@ func AddShares(
 	if gateway {
 		to.Shares = []share.Mount{{Name: m.GetMeta().GetName(), Path: share.SubvolumeDir}}
 	}
+	to.StorageNetwork = fmt.Sprintf("/proc/%d/ns/net", os.Getpid())
 	stores := map[string]bool{}
 	for i := range to.Shares {
 		mount := &to.Shares[i]
-		if !sharerecord.InCeph(st, mount.Name) {
+		if mount.External != nil || !sharerecord.InCeph(st, mount.Name) {
 			continue
 		}
 		if mount.Ceph, err = PrepareCephMount(ctx, st, ceph, *mount, sharerecord.CephHostname(m)); err != nil {
 			return fmt.Errorf("mount share %s: %w", mount.Name, err)
 		}
-		to.StorageNetwork = fmt.Sprintf("/proc/%d/ns/net", os.Getpid())
 		stores[sharerecord.Named(st, mount.Name).GetSubvolume().GetStore()] = true
 	}
 	if len(stores) == 0 {
@@ -67,6 +68,29 @@ func AddShares(
 	access, err := json.Marshal(to.Shares[0].Ceph)
 	to.Files = append(to.Files, container.File{Target: share.CephAccessPath, Data: access, Mode: 0o400})
 	return err
+}
+
+// lookupTimeout bounds the DNS lookup of a file server.
+const lookupTimeout = 10 * time.Second
+
+// PrepareExternalMounts adds the file servers' addresses and the passwords to the mounts of external shares.
+func PrepareExternalMounts(ctx context.Context, mounts []share.Mount, password func(name string) (string, error)) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	for _, m := range mounts {
+		e := m.External
+		if e == nil || e.Protocol == share.HostPath {
+			continue
+		}
+		host, _ := e.Split()
+		if e.Addresses, err = net.DefaultResolver.LookupNetIP(ctx, "ip", host); err == nil && e.Username != "" {
+			e.Password, err = password(m.Name)
+		}
+		if err != nil {
+			return fmt.Errorf("mount external share %s: %w", m.Name, err)
+		}
+	}
+	return nil
 }
 
 // evictPredecessor evicts an earlier container with the same host name, which still holds its locks if

@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // This file distributes the secret encryption keys to the servers that are eligible to vote, and
@@ -241,6 +242,22 @@ func (m *Manager) secretValue(ctx context.Context, of *catalogv1.Machine, use *a
 	return m.keys.Open(ctx, s, cmp.Or(use.GetVersion(), secret.Latest(s)))
 }
 
+// Password returns the password of an external share that an instance mounts, or "" if it has none.
+func (m *Manager) Password(ctx context.Context, of *catalogv1.Machine, externalShare string) (string, error) {
+	st := m.view.State()
+	if st.ScopeServerID != "" { // A partial view has no internal secrets.
+		req := &peerv1.FetchSecretValueRequest{MachineId: of.GetMeta().GetId(), ExternalShare: externalShare}
+		value, err := m.fetchSecretValue(ctx, st, req)
+		return string(value), err
+	}
+	s := catalog.NamedIn(&st.Secrets, record.InternalProject, sharerecord.PasswordSecret(sharerecord.External(st, externalShare)))
+	if s == nil {
+		return "", nil
+	}
+	value, err := m.keys.Open(ctx, s, secret.Latest(s))
+	return string(value), err
+}
+
 // fetchSecretValue asks each live voter in turn, starting with the voter from which this server
 // receives its catalog updates.
 func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *peerv1.FetchSecretValueRequest) ([]byte, error) {
@@ -254,5 +271,5 @@ func (m *Manager) fetchSecretValue(ctx context.Context, st *catalog.State, req *
 		}
 		err = fmt.Errorf("server %s: %w", voter.GetMeta().GetName(), failed)
 	}
-	return nil, fmt.Errorf("fetch secret %s from a voter: %w", req.GetName(), err)
+	return nil, fmt.Errorf("fetch secret %s from a voter: %w", cmp.Or(req.GetName(), req.GetExternalShare()), err)
 }

@@ -55,9 +55,14 @@ func (e *Engine) reserve(id string) (end func(), err error) {
 	}, nil
 }
 
-// namespaces lists the namespaces that are created for a shim. The shim is the init process of its
+// namespaces returns the namespaces that are created for a shim. The shim is the init process of its
 // PID namespace, so all its descendants die with it.
-var namespaces = []proc.Namespace{"pid", "mnt", "net", "ipc", "uts"}
+func (s *Spec) namespaces() []proc.Namespace {
+	if s.HostNetwork {
+		return []proc.Namespace{"pid", "mnt", "ipc", "uts"}
+	}
+	return []proc.Namespace{"pid", "mnt", "net", "ipc", "uts"}
+}
 
 // Create creates a container without running its main process. Call Start once the container's
 // network is configured.
@@ -123,7 +128,7 @@ func (e *Engine) launch(ctx context.Context, s Spec) (*Container, error) {
 	shimProcess := e.opts.Shim
 	pid, err := e.opts.Runner.Start(ctx, proc.Process{
 		ID: s.ID, Path: shimProcess[0], Args: slices.Concat(shimProcess[1:], []string{dir}, s.networkArgs()),
-		Dir: dir, LogPath: filepath.Join(dir, shimLog), Limits: s.cgroupLimits(), Namespaces: namespaces,
+		Dir: dir, LogPath: filepath.Join(dir, shimLog), Limits: s.cgroupLimits(), Namespaces: s.namespaces(),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start shim: %w", err)

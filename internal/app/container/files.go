@@ -11,7 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/signals"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
 // This file handles injected files, which come from neither the image nor a volume. They are stored
@@ -38,7 +40,8 @@ func withSystemFiles(s *Spec) []File {
 	for _, system := range append(slices.Clone(s.Files), SystemFile("/etc/hosts", localhost)) {
 		if system.System &&
 			!slices.ContainsFunc(files, func(f File) bool { return filepath.Clean(f.Target) == system.Target }) &&
-			!slices.ContainsFunc(s.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == system.Target }) {
+			!slices.ContainsFunc(s.Mounts, func(m Mount) bool { return filepath.Clean(m.Target) == system.Target }) &&
+			!slices.ContainsFunc(s.Shares, func(m share.Mount) bool { return filetree.Within(system.Target, m.Path) }) {
 			files = append(files, system)
 		}
 	}

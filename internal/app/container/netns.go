@@ -38,7 +38,7 @@ const (
 func (s *Spec) networkArgs() []string {
 	large, _ := json.Marshal(s.LargeIDs) // numbers always encode
 	switch {
-	case s.UsesHostIDs():
+	case s.UsesHostIDs(), s.HostNetwork:
 		return nil
 	case s.HasCapability("NET_ADMIN"):
 		return []string{ownNetworkArg, string(large)}

@@ -65,12 +65,12 @@ type Spec struct {
 	Terminal bool `json:"terminal,omitempty"`
 	// StopSignal is the signal that asks the container to exit. It defaults to SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty"`
-	// Shares are mounted from CephFS, or over NFS in the network that Connect sets up. Neither NFS nor
+	// Shares are mounted from CephFS, or over NFS in the network that Connect sets up, or are external. Neither NFS nor
 	// ceph-fuse supports ID-mapped mounts. The users of a container with shares therefore have the
 	// same IDs on the host, although their capabilities still apply only inside the container.
 	Shares []share.Mount `json:"shares,omitempty"`
-	// StorageNetwork is the path of the network namespace from which Ceph is reached. It must be set
-	// if a share has Mount.Ceph set. The container's own processes cannot use that namespace.
+	// StorageNetwork is the path of the network namespace from which Ceph and external shares are
+	// reached. The container's own processes cannot use that namespace.
 	StorageNetwork string `json:"storage_network,omitempty"`
 	// FileServer runs the container without a user namespace, and with the capabilities and the
 	// block devices that an NFS server needs. It must be set only for trusted programs.
@@ -88,6 +88,9 @@ func (s *Spec) NodeName() string { return cmp.Or(s.DNS.Hostname, s.Hostname, s.I
 
 // ShareDir returns the path at which Spec.Shares[i] is mounted in the shim's mount namespace.
 func ShareDir(i int) string { return filepath.Join(SharesDir, strconv.Itoa(i)) }
+
+// ExternalSuffix follows ShareDir in the path of the part of an external share that the container sees.
+func ExternalSuffix(p share.Protocol) string { return "." + string(p) }
 
 // SharesDir is the parent of all directories that ShareDir returns.
 const SharesDir = runc.Dir + "/shares"

@@ -38,6 +38,8 @@ type Options struct {
 	Secrets func(ctx context.Context, guestID string, to *container.Spec) error
 	// Shares adds the shares that a starting guest mounts to its spec.
 	Shares func(ctx context.Context, guestID string, to *container.Spec) error
+	// OpenHostNetwork lets the container of the shim with this PID use the server's loopback addresses and low ports.
+	OpenHostNetwork func(pid int) error
 	// ServerMounts holds the mounts that Service.ServerMount requests.
 	ServerMounts *hostmount.Table
 	Log          *slog.Logger
@@ -118,6 +120,9 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		if held, err = openNamespaces(pid, len(spec.Shares) > 0); err != nil {
 			return err
 		}
+		if spec.HostNetwork {
+			return h.opts.OpenHostNetwork(pid)
+		}
 		for _, n := range s.Networks {
 			err = errors.Join(err, attachNIC(pid, n))
 		}
@@ -191,7 +196,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 	if service.Command != nil {
 		is.Args = service.Command
 	}
-	is.Files = resolverFiles(s)
+	if is.Files = resolverFiles(s); is.HostNetwork {
+		service.Ports = nil // All of the server's processes could use the relays.
+	}
 	for port, socket := range service.Ports {
 		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.Dir, socket)})
 	}

@@ -54,6 +54,9 @@ func (s *namespaces) release() {
 	if s.mounts != nil {
 		s.unmountShares()
 	}
+	if isServerNetwork(s.network) {
+		return
+	}
 	inside, err := netlink.NewHandleAt(netns.NsHandle(s.network.Fd()), unix.NETLINK_ROUTE)
 	if err != nil {
 		return // the NICs disappear with the namespace
@@ -65,4 +68,11 @@ func (s *namespaces) release() {
 			_ = inside.LinkDel(l)
 		}
 	}
+}
+
+// isServerNetwork reports whether a network namespace may be the daemon's own.
+func isServerNetwork(ns *os.File) bool {
+	own, ownErr := os.Stat("/proc/self/ns/net")
+	other, err := ns.Stat()
+	return ownErr != nil || err != nil || os.SameFile(own, other)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 
@@ -30,9 +31,17 @@ func resolverFiles(s hypervisor.Spec) []container.File {
 	if i := slices.IndexFunc(s.Networks, func(n hypervisor.Network) bool { return n.Resolver.IsValid() }); i >= 0 {
 		primary = s.Networks[i]
 	}
+	resolver := resolvConf(dns, primary)
+	if s.Container.Options.HostNetwork {
+		primary.Host = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+		if len(dns.Servers) == 0 {
+			own, _ := os.ReadFile("/etc/resolv.conf") // Without the file, the resolver is on localhost.
+			resolver = string(own) + "\n" + resolver
+		}
+	}
 	return []container.File{
 		container.SystemFile("/etc/hosts", hostsFile(dns, s.Networks, primary.Host)),
-		container.SystemFile("/etc/resolv.conf", resolvConf(dns, primary)),
+		container.SystemFile("/etc/resolv.conf", resolver),
 		container.SystemFile("/etc/hostname", dns.Hostname+"\n"),
 	}
 }
@@ -46,6 +55,9 @@ func hostsFile(dns runopts.DNS, networks []hypervisor.Network, gateway netip.Add
 		text = fmt.Appendf(text, "%s\t%s\n", h.Address, h.Name)
 	}
 	short, _, qualified := strings.Cut(dns.Hostname, ".")
+	if len(networks) == 0 {
+		text = fmt.Appendf(text, "127.0.1.1\t%s\n", dns.Hostname)
+	}
 	for _, n := range networks {
 		full := dns.Hostname
 		if dns.Domain != "" || !qualified {

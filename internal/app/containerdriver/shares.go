@@ -9,6 +9,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/host/nsenter"
+	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/firewall"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
@@ -54,11 +55,12 @@ func (s *namespaces) abortOnceKilled(done <-chan struct{}) {
 	}
 }
 
-// abortShares aborts the requests of every share in a shim's mount namespace.
+// abortShares aborts the requests of every share in a shim's mount namespace. It spares host paths, which can be in one
+// of the host's own NFS mounts.
 func abortShares() error {
 	entries, err := os.ReadDir(container.SharesDir)
 	for _, e := range entries {
-		if e.IsDir() {
+		if e.IsDir() && filepath.Ext(e.Name()) != container.ExternalSuffix(share.HostPath) {
 			err = errors.Join(err, nfsmount.Abort(filepath.Join(container.SharesDir, e.Name())))
 		}
 	}

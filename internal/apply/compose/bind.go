@@ -21,9 +21,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
+	"github.com/argon-cluster/argon/internal/share"
 )
 
-// This file translates bind mounts. An instance can run on any server, so it never sees a local path.
+// This file translates bind mounts. An instance can run on any server, so it sees a local path only through an external share.
 // The files at the path become configs. If a service may write to them, they are copied into a volume.
 
 // maxBindFiles limits the number of files in a bind-mounted directory.
@@ -82,8 +83,15 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		c.fail(key, "%s cannot be mounted, because there is no Docker API: %s", name, dockerAPIReplacements)
 		return
 	}
+	advice := ""
+	if filepath.IsAbs(m.written) && share.IsGrantable(m.Source) {
+		if c.mountDefined(key, share.External{Protocol: share.HostPath, Source: m.Source}, mounts) {
+			return
+		}
+		advice = ", or " + hostPathAdvice
+	}
 	if !inProject && (m.Source == "/" || onHost) {
-		c.fail(key, "%s belongs to the host and cannot be mounted: containers have no access to their server", name)
+		c.fail(key, "%s belongs to the host and cannot be mounted: remove it%s", name, advice)
 		return
 	}
 	writable := slices.ContainsFunc(mounts, func(m mount) bool { return !m.ReadOnly })
@@ -94,17 +102,17 @@ func (c *converter) mountLocalPath(mounts []mount) {
 	case missing && (m.Source == "/etc/localtime" || m.Source == "/etc/timezone"):
 		c.warn(key, "%s is not available and is not mounted: set the variable TZ instead", name)
 	case missing && (!writable || looksLikeFile(m.Source) && looksLikeFile(m.Target) || m.Bind == nil || !bool(m.Bind.CreateHostPath)):
-		c.fail(key, "%s does not exist: create it, or use a named volume", name)
+		c.fail(key, "%s does not exist: create it, or use a named volume%s", name, advice)
 	case errors.Is(err, errTooLarge) && !slices.ContainsFunc(mounts, func(m mount) bool { return !m.isSourceCode() }):
 		c.warn(key, "%s is not mounted, because it %v: the image that is built from it must contain it", name, err)
 	case holdsData && c.seed != nil && m.isRelativeDirectory():
 		c.mountData(name, mounts)
 	case errors.Is(err, errTooLarge):
-		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it", name, err)
+		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it%s", name, err, advice)
 	case err != nil && !missing:
 		c.fail(key, "%v", err)
 	case holdsData:
-		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro", name)
+		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro%s", name, advice)
 	default:
 		if len(files) > 0 {
 			c.warnIfOutside(key, m.Source)

@@ -36,7 +36,7 @@ func Convert(ctx context.Context, o Options) (*argonv1.ConvertComposeResponse, e
 		return nil, err
 	}
 	c := &converter{
-		project: project, unresolved: unresolved, seed: o.Seed,
+		project: project, unresolved: unresolved, seed: o.Seed, externalShares: o.ExternalShares,
 		report: report{warnings: warnings}, documents: map[documentKey]document{},
 	}
 	c.reportUnsupported(unsupported)
@@ -55,6 +55,7 @@ type converter struct {
 	// unresolved is the project with its paths as written.
 	unresolved *types.Project
 	seed       func(Seed)
+	externalShares []*argonv1.ExternalShare
 	defaults   projectExtension
 	services   []*service
 	documents  map[documentKey]document

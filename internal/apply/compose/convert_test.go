@@ -48,7 +48,15 @@ func convert(t *testing.T, text string) (*argonv1.ConvertComposeResponse, error)
 	if err := os.CopyFS(dir, projectFiles); err != nil {
 		t.Fatal(err)
 	}
-	return Convert(t.Context(), Options{Dir: dir, Files: []*argonv1.ManifestFile{{Name: "compose.yaml", Content: []byte(text)}}})
+	return Convert(t.Context(), Options{
+		Dir: dir, Files: []*argonv1.ManifestFile{{Name: "compose.yaml", Content: []byte(text)}},
+		ExternalShares: []*argonv1.ExternalShare{
+			{Meta: &argonv1.Meta{Name: "media"}, Spec: &argonv1.ExternalShareSpec{HostPath: "/srv/media"}},
+			{Meta: &argonv1.Meta{Name: "films"}, Spec: &argonv1.ExternalShareSpec{HostPath: "/srv/media/films/"}},
+			{Meta: &argonv1.Meta{Name: "project"}, Spec: &argonv1.ExternalShareSpec{HostPath: dir}},
+			{Meta: &argonv1.Meta{Name: "nas"}, Spec: &argonv1.ExternalShareSpec{Nfs: "nas:/export"}},
+		},
+	})
 }
 
 // web returns a project whose service "web" has the given keys.
@@ -81,6 +89,12 @@ func TestConvert(t *testing.T) {
 		{"links", web("links: ['db:sql']") + "  db: {image: db}", `aliases: - db - sql`, ""},
 		{"volume", web("volumes: [db:/d]") + "volumes: {db: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-db labels: .* spec: sizeBytes: 1GiB`, ""},
 		{"volume of replicas", web("volumes: [db:/d], scale: 2") + "volumes: {db: {}}", `seed: true .*kind: share name: my-shop-db-share`, ""},
+		{"host path", web("volumes: ['/srv/media/films/new:/d:ro']"), `path: /d readOnly: true external: films subPath: new`, "through external share films"},
+		{"bind volume", web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: none, o: bind, device: /srv/media}}}", `path: /d external: media `, "through"},
+		{"defined NAS", web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: nfs, o: 'addr=NAS,ro', device: ':/export/a'}}}", `readOnly: true external: nas subPath: a`, "through"},
+		{"NFS", web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: nfs4, o: 'addr=::1,soft,noatime,rw', device: ':/a'}}}", `external: my-shop-db-\w+ .*nfs: .?\[::1\]:/a.? options: - soft - vers=4`, ""},
+		{"SMB", web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: cifs, o: 'user=me,pass=x,uid=1', device: //nas/a}}}", `smb: //nas/a options: - uid=1 username: me password: x`, ""},
+		{"host network", web("network_mode: host"), `hostNetwork: true`, ""},
 		{"volumes_from", web("volumes: [/d]") + "  cron: {image: app, volumes_from: ['web:ro']}", `path: /d readOnly: true .*kind: share`, ""},
 		{"anonymous volume", web("volumes: [/d], scale: 2"), `my-shop-web-d-\{instance} .*name: my-shop-web-d-2`, ""},
 		{"read-only directory", web("volumes: ['./conf:/etc/app:ro']"), `path: /etc/app/run.sh mode: "0555" tmpfs: - path: /etc/app`, ""},
@@ -151,7 +165,10 @@ func TestDockerDefaults(t *testing.T) {
 func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		web("volumes: [./redis:/data]"):                                       "appears to hold data",
-		web("network_mode: host"):                                             "host is not supported",
+		web("network_mode: 'container:other'"): "container:other is not supported",
+		web("volumes: ['/run/dbus:/run/dbus:ro']"): "as an external share",
+		web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {o: bind, device: /srv/media2}}}": "as an external share",
+		web("volumes: [db:/d]") + "volumes: {db: {driver_opts: {type: tmpfs}}}": `type "tmpfs" is not supported`,
 		web("volumes: ['/var/run/docker.sock:/s']"):                           "use the web console",
 		web("volumes: ['/proc:/host']"):                                       "belongs to the host",
 		web("volumes: ['./typo.conf:/etc/app.conf']"):                         "./typo.conf does not exist",

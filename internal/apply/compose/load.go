@@ -35,6 +35,8 @@ type Options struct {
 	// EnvFiles replace the file ".env" in Dir as the source of further variables.
 	EnvFiles []string
 	Profiles []string
+	// ExternalShares replace the absolute bind mounts and the volumes with driver_opts that they contain.
+	ExternalShares []*argonv1.ExternalShare
 }
 
 // IsCompose reports whether a file is a Compose file rather than a stream of Argon documents.

@@ -24,6 +24,12 @@ func (c *converter) connectNetworks() {
 			s.warn(s.key("network_mode"), "%s is replaced by the project's default network", s.NetworkMode)
 		case "none":
 			c.connectPrivately(s.key("network_mode"), resourceName(s.app.GetMeta().GetName(), "none"), s)
+		case "host":
+			s.container.HostNetwork = true
+			if len(s.template.GetPorts()) > 0 { // Docker discards them too.
+				s.warn(s.key("ports"), "ignored, because the service listens on the addresses of its server")
+			}
+			s.template.Ports = nil
 		default:
 			s.fail(s.key("network_mode"),
 				"%s is not supported, because an instance can move between servers: use networks and ports", s.NetworkMode)

@@ -167,7 +167,7 @@ func unpack(req *argonv1.ConvertComposeRequest) (Options, error) {
 	// Without a directory name, "-" yields an empty default project name, which the loader rejects.
 	o := Options{
 		Dir: filepath.Join("/upload", cmp.Or(req.GetDirectory(), "-")), Name: req.GetName(),
-		Environment: req.GetEnvironment(), Profiles: req.GetProfiles(),
+		Environment: req.GetEnvironment(), Profiles: req.GetProfiles(), ExternalShares: req.GetExternalShares(),
 	}
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return o, err

@@ -68,6 +68,8 @@ func (c *converter) mountVolumes() {
 			c.fail(m.key(), "mount type %s is not supported (want volume, bind or tmpfs)", m.Type)
 		case m.Source == "":
 			c.mountAnonymous(mounts)
+		case len(c.project.Volumes[m.Source].DriverOpts) > 0 && isLocalDriver(c.project.Volumes[m.Source]):
+			c.mountWithDriver("volumes."+m.Source, c.project.Volumes[m.Source], mounts)
 		default:
 			c.mountStorage(c.namedVolume(m.Source), mounts)
 		}
@@ -108,11 +110,13 @@ func (c *converter) namedVolume(key string) storage {
 		st.name = externalName(v.Name)
 	}
 	c.readExtension(st.origin, v.Extensions, &st.volumeExtension)
-	if v.Driver != "" && v.Driver != "local" || len(v.DriverOpts) > 0 {
-		c.fail(st.origin, "volume drivers and driver_opts are not supported: remove them to store the data in the cluster")
+	if !isLocalDriver(v) {
+		c.fail(st.origin, "volume driver %s is not supported: remove it to store the data in the cluster", v.Driver)
 	}
 	return st
 }
+
+func isLocalDriver(v types.VolumeConfig) bool { return v.Driver == "" || v.Driver == "local" }
 
 // mountAnonymous gives each instance of a service a volume of its own.
 func (c *converter) mountAnonymous(mounts []mount) {

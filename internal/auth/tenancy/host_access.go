@@ -49,7 +49,8 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	needs = append(needs, containerNeeds(spec.GetContainer())...)
 	m, _ := r.(*catalogv1.Machine)
 	if m == nil || record.IsContainer(m) {
-		if len(spec.GetShares()) > 0 {
+		// An external share has its own grant.
+		if slices.ContainsFunc(spec.GetShares(), func(use *argonv1.ShareMount) bool { return use.GetExternal() == "" }) {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
 		}
 		return needs
@@ -175,6 +176,8 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 		return "a message bus"
 	case len(spec.GetContainer().GetDevices()) > 0:
 		return "an app with devices of its server"
+	case spec.GetContainer().GetHostNetwork() && len(spec.GetShares()) > 0: // Its root is user 0 for the server's sockets.
+		return "an app with both shares and the host network"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
 	}

@@ -1,6 +1,8 @@
 package record
 
 import (
+	"cmp"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -36,3 +38,6 @@ func AcceptsMounts(s *argonv1.Server) bool { return s != nil && !s.GetWitness() 
 
 // ServesShare reports whether a container is a share's file server or a server's mount of a share.
 func ServesShare(s *argonv1.MachineSpec) bool { return IsFileServer(s) || ServerMount(s) != nil }
+
+// ShareName returns the name of the share or of the external share that a mount refers to.
+func ShareName(use *argonv1.ShareMount) string { return cmp.Or(use.GetName(), use.GetExternal()) }

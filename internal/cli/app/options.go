@@ -37,6 +37,7 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 	f.StringVar(&o.entrypoint, "entrypoint", "", workload.EntrypointUsage)
 	f.BoolVar(&o.plain.Init, "init", false, "run an init process that forwards signals and reaps zombie processes")
 	f.BoolVar(&o.plain.StdinOpen, "stdin-open", false, "keep standard input open instead of connecting it to /dev/null")
+	f.BoolVar(&o.plain.HostNetwork, "host-network", false, "use the server's network interfaces instead of a network")
 	f.BoolVar(&o.plain.NoNewPrivileges, "no-new-privileges", false, "ignore setuid bits and file capabilities")
 	f.StringVar(&o.plain.StopSignal, "stop-signal", "", "stop instances with `SIGNAL` (default: the image's stop signal, or SIGTERM)")
 	f.StringVar(&o.plain.Hostname, "hostname", "",
@@ -57,6 +58,7 @@ func (o *optionFlags) read(given func(string) bool, c *argonv1.Container) error 
 		"entrypoint":         func() { c.Command = []string{o.entrypoint} },
 		"init":               func() { c.Init = o.plain.GetInit() },
 		"stdin-open":         func() { c.StdinOpen = o.plain.GetStdinOpen() },
+		"host-network":       func() { c.HostNetwork = o.plain.GetHostNetwork() },
 		"no-new-privileges":  func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
 		"stop-signal":        func() { c.StopSignal = o.plain.GetStopSignal() },
 		"hostname":           func() { c.Hostname = o.plain.GetHostname() },
@@ -121,6 +123,7 @@ func formatOptions(c *argonv1.Container) string {
 	var flags []string
 	for flag, set := range map[string]bool{
 		"init": c.GetInit(), "stdin-open": c.GetStdinOpen(), "no-new-privileges": c.GetNoNewPrivileges(),
+		"host-network": c.GetHostNetwork(),
 	} {
 		if set {
 			flags = append(flags, "--"+flag)

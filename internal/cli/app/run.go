@@ -210,7 +210,8 @@ func (p *appFlags) add(sess *session.Session, cmd *cobra.Command) {
 	p.options.add(cmd)
 	secret.AddFlags(cmd, &p.secrets, &p.envSecrets)
 	f.StringArrayVar(&p.shares, "share", nil,
-		"mount a share in every instance, as `NAME:PATH[,ro|,seed]`, such as home:/var/www (repeatable)")
+		"mount a share in every instance, as `NAME:PATH[,ro|,seed]`, such as home:/var/www; "+
+			"an external share is named external/NAME[/SUBPATH] (repeatable)")
 	f.StringArrayVar(&p.volumes, "volume", nil,
 		"mount a volume, as `NAME:PATH[,OPTION...]`, such as data:/var/data,size=20GiB (repeatable)")
 	f.StringArrayVar(&p.networks, "network", nil,

@@ -59,7 +59,7 @@ func (r *removeFlags) apply(s *argonv1.AppSpec) error {
 			func(d *argonv1.AppDependency) []string { return []string{d.GetApp()} }),
 		cliflag.RemoveEntries(&s.AllowMessaging, "deny-messaging", r.messaging, func(name string) []string { return []string{name} }),
 		cliflag.RemoveEntries(&of.Shares, "remove-share", r.shares, func(m *argonv1.ShareMount) []string {
-			return []string{m.GetName(), m.GetPath()}
+			return []string{workload.ShareSource(m), m.GetPath()}
 		}),
 		cliflag.RemoveEntries(&of.Ports, "unpublish", expandPortRanges(r.ports), func(p *argonv1.PublishedPort) []string {
 			return []string{strings.TrimSuffix(portKey(p), "/tcp"), portKey(p), workload.FormatPorts([]*argonv1.PublishedPort{p})}

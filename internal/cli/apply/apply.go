@@ -56,7 +56,7 @@ data. Deletion protection is respected. For a Compose project, --prune without
 	yes.Add(cmd)
 	wait.Add(cmd)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		req, err := in.request(ctx, sess)
+		req, err := in.request(ctx, sess, c)
 		if err != nil {
 			return err
 		}
@@ -117,7 +117,7 @@ and 2 if the comparison failed.`,
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var plan *argonv1.PlanApplyResponse
 		err := sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
-			req, err := in.request(ctx, sess)
+			req, err := in.request(ctx, sess, c)
 			if err != nil {
 				return err
 			}
@@ -165,7 +165,7 @@ func (in *input) addFlags(cmd *cobra.Command) {
 }
 
 // request reads the files, and converts any Compose project among them.
-func (in *input) request(ctx context.Context, sess *session.Session) (*argonv1.PlanApplyRequest, error) {
+func (in *input) request(ctx context.Context, sess *session.Session, c *client.Client) (*argonv1.PlanApplyRequest, error) {
 	files, project, err := in.read(sess)
 	if err != nil {
 		return nil, err
@@ -173,6 +173,9 @@ func (in *input) request(ctx context.Context, sess *session.Session) (*argonv1.P
 	req := &argonv1.PlanApplyRequest{Pull: in.pull, Files: files, PruneSelector: in.selector}
 	if project != nil {
 		project.Seed = func(s compose.Seed) { in.seeds = append(in.seeds, s) }
+		if project.ExternalShares, err = client.List[*argonv1.ExternalShare](ctx, c, "", nil); err != nil {
+			return nil, err
+		}
 		converted, err := compose.Convert(ctx, *project)
 		if err != nil {
 			return nil, err

@@ -7,8 +7,10 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
+const externalPrefix = "external/"
+
 // ParseShares parses --share values of the form NAME:PATH[,ro|,rw|,seed]. Docker's form, with a colon
-// before the mode, is accepted too.
+// before the mode, is accepted too. An external share is written as external/NAME or external/NAME/SUBPATH.
 func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 	for _, spec := range specs {
 		name, path, _ := strings.Cut(spec, ":")
@@ -27,7 +29,12 @@ func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 				return nil, fmt.Errorf("--share %q: mount path %s is given twice", spec, path)
 			}
 		}
-		list = append(list, &argonv1.ShareMount{Name: name, Path: path, ReadOnly: mode == "ro", Seed: mode == "seed"})
+		m := &argonv1.ShareMount{Name: name, Path: path, ReadOnly: mode == "ro", Seed: mode == "seed"}
+		if external, ok := strings.CutPrefix(name, externalPrefix); ok {
+			m.Name = ""
+			m.External, m.SubPath, _ = strings.Cut(external, "/")
+		}
+		list = append(list, m)
 	}
 	return list, nil
 }
@@ -36,7 +43,7 @@ func ParseShares(specs []string) (list []*argonv1.ShareMount, err error) {
 func FormatShares(list []*argonv1.ShareMount) string {
 	var all []string
 	for _, m := range list {
-		text := strings.TrimSuffix(m.GetName()+":"+m.GetPath(), ":")
+		text := strings.TrimSuffix(ShareSource(m)+":"+m.GetPath(), ":")
 		if m.GetReadOnly() {
 			text += ",ro"
 		}
@@ -46,4 +53,12 @@ func FormatShares(list []*argonv1.ShareMount) string {
 		all = append(all, text)
 	}
 	return strings.Join(all, " ")
+}
+
+// ShareSource returns the part of a --share value before the colon.
+func ShareSource(m *argonv1.ShareMount) string {
+	if m.GetExternal() == "" {
+		return m.GetName()
+	}
+	return strings.TrimSuffix(externalPrefix+m.GetExternal()+"/"+m.GetSubPath(), "/")
 }

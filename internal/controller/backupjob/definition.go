@@ -60,7 +60,9 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 	}
 	d.ShareIds = map[string]string{}
 	for _, mount := range c.Spec().GetShares() {
-		d.ShareIds[mount.GetName()] = record.OriginalID(sharerecord.Named(st, mount.GetName()))
+		if mount.GetExternal() == "" {
+			d.ShareIds[mount.GetName()] = record.OriginalID(sharerecord.Named(st, mount.GetName()))
+		}
 	}
 	specs := []*argonv1.MachineSpec{proto.CloneOf(c.Spec())}
 	for _, r := range d.GetApp().GetHistory() {
@@ -113,6 +115,9 @@ func (j *job) addSecretsOf(ctx context.Context, st *catalog.State, d *catalogv1.
 
 // warnOfOmissions reports the volumes that the workload uses, but that the backup lacks.
 func (j *job) warnOfOmissions(c *capture) {
+	for _, e := range sharerecord.ExternalOf(c.state, c.Spec()) {
+		j.warnf("the files of external share %s are not in this backup", e.GetMeta().GetName())
+	}
 	for _, v := range c.Volumes {
 		if !slices.Contains(c.Data(), v) {
 			j.warnf("volume %s is excluded, and would be restored empty", v.GetMeta().GetName())
@@ -162,7 +167,7 @@ func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *c
 func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.BackupDefinition, error) {
 	d := &catalogv1.BackupDefinition{
 		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users),
-		Groups:    permanent(st, &st.Groups),
+		Groups:    permanent(st, &st.Groups), ExternalShares: permanent(st, &st.ExternalShares),
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
 		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),
@@ -190,6 +195,9 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 	for _, n := range d.GetNotifiers() {
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.SecretName(n)))
 		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.URLSecretName(n)))
+	}
+	for _, e := range d.GetExternalShares() {
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sharerecord.PasswordSecret(e)))
 	}
 	for _, s := range secrets {
 		if err := j.addSecret(ctx, d, s, 0, s.GetMeta().GetName()); err != nil {

@@ -77,6 +77,15 @@ func (r *restorer) createProject(ctx context.Context) error {
 // take resources from the original.
 func isolate(s *argonv1.MachineSpec) {
 	s.Ports, s.DevicePools, s.Cpuset, s.HugePageBytes, s.CheckpointInterval = nil, nil, "", 0, nil
+	if c := s.GetContainer(); c != nil {
+		c.HostNetwork = false
+		s.Shares = slices.DeleteFunc(s.Shares, func(use *argonv1.ShareMount) bool {
+			if use.GetExternal() != "" {
+				c.Tmpfs = append(c.Tmpfs, &argonv1.TmpfsMount{Path: use.GetPath()})
+			}
+			return use.GetExternal() != ""
+		})
+	}
 	if s.Priority = argonv1.Priority_PRIORITY_LOW; len(s.GetNetworks()) == 0 {
 		s.Networks = networks.BlankInterfaces(1)
 	}

@@ -20,11 +20,13 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/externalshares"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // restoreCluster creates the parts of a cluster's configuration that this cluster lacks. An object that
@@ -43,6 +45,7 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 		restoreEach(r, catalog.KindSecret, d.GetSecrets(), r.restoreSecret),
 		restoreEach(r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
 		restoreEach(r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
+		restoreEach(r, "external share", d.GetExternalShares(), r.restoreExternalShare),
 		restoreEach(r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
 		r.restoreSettings,
 	} {
@@ -224,6 +227,20 @@ func (r *restorer) restoreNotifier(ctx context.Context, _ *catalog.State, saved 
 
 func (r *restorer) restoreDevicePool(ctx context.Context, _ *catalog.State, saved *catalogv1.DevicePool) error {
 	return r.createResource(ctx, devicepools.Kind(), saved)
+}
+
+// restoreExternalShare keeps only the servers that are in this cluster, because others do not have the files.
+func (r *restorer) restoreExternalShare(ctx context.Context, st *catalog.State, saved *catalogv1.ExternalShare) error {
+	e := proto.CloneOf(saved)
+	proto.Merge(e, &catalogv1.ExternalShare{Spec: &argonv1.ExternalShareSpec{
+		Password: new(r.internalSecret(sharerecord.PasswordSecret(saved))),
+	}})
+	e.Spec.Servers = slices.DeleteFunc(e.Spec.Servers, func(id string) bool { return !st.Servers.Has(id) })
+	err := r.createResource(ctx, externalshares.Kind(), e)
+	if err == nil && len(e.GetSpec().GetServers()) < len(saved.GetSpec().GetServers()) {
+		r.notef("external share %s has lost servers: name those that have %s", e.GetMeta().GetName(), e.GetSpec().GetHostPath())
+	}
+	return err
 }
 
 // createResource recreates a saved record, without its grants to projects that are not the saved ones.

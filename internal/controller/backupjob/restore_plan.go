@@ -480,6 +480,7 @@ func (p *plan) adaptSpec(st *catalog.State, s *argonv1.MachineSpec) {
 		}
 	}
 	p.dropOtherShares(st, s)
+	p.dropExternalShares(st, s)
 	s.Ports = slices.DeleteFunc(s.Ports, func(port *argonv1.PublishedPort) bool {
 		err := machines.CheckPortsFree(st, p.to.GetName(), []*argonv1.PublishedPort{port})
 		if err != nil {
@@ -502,6 +503,20 @@ func (p *plan) dropOtherShares(st *catalog.State, s *argonv1.MachineSpec) {
 			return false
 		}
 		p.notef("share %s is not mounted, because it is neither the original share nor restored from it", mount.GetName())
+		return true
+	})
+}
+
+// dropExternalShares keeps a tenant's app from regaining a mount whose grant has been withdrawn, even in an admin's restore.
+func (p *plan) dropExternalShares(st *catalog.State, s *argonv1.MachineSpec) {
+	needsGrant := p.definition.GetApp().GetRestricted() && p.old.Meta == nil // Otherwise keepRestrictions applies.
+	s.Shares = slices.DeleteFunc(s.Shares, func(mount *argonv1.ShareMount) bool {
+		e := sharerecord.External(st, mount.GetExternal())
+		granted := slices.Contains(e.GetSpec().GetProjects(), record.ProjectName(st.Project()))
+		if mount.GetExternal() == "" || granted || e != nil && !needsGrant {
+			return false
+		}
+		p.notef("external share %s is not mounted, because it is missing or not granted to the project", mount.GetExternal())
 		return true
 	})
 }

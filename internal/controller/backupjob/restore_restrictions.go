@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -17,6 +18,10 @@ func (p *plan) keepRestrictions(s *argonv1.MachineSpec) error {
 	current := proto.CloneOf(p.old.Spec())
 	if current == nil {
 		return nil
+	}
+	if c := s.GetContainer(); c != nil && c.GetHostNetwork() != current.GetContainer().GetHostNetwork() {
+		p.notef("the app keeps its current networks and ports, because its use of the host network has changed since the backup")
+		c.HostNetwork, s.Networks, s.Ports = !c.GetHostNetwork(), current.GetNetworks(), current.GetPorts()
 	}
 	if p.options.GetNetwork() == "" && networks.JoinsNetwork(current, s) {
 		if p.definition.GetCheckpoint() != nil {
@@ -64,7 +69,11 @@ func (p *plan) keepAppRestrictions(app *catalogv1.App) error {
 
 // stopIfMountDropped stops a restored app that lacks one of the saved share mounts.
 func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
-	if len(app.GetSpec().GetTemplate().GetShares()) < len(saved.GetSpec().GetTemplate().GetShares()) {
+	mounts := func(app *catalogv1.App) int { // A drill replaces each external share with a tmpfs.
+		t := app.GetSpec().GetTemplate()
+		return len(t.GetShares()) + len(t.GetContainer().GetTmpfs())
+	}
+	if mounts(app) < mounts(saved) {
 		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
 		app.Desired = desiredStopped
 	}
@@ -88,12 +97,14 @@ func isNowReadOnly(saved *argonv1.AppVolume, current []*argonv1.AppVolume) bool 
 }
 
 func (p *plan) keepShareRestrictions(s *argonv1.MachineSpec, current []*argonv1.ShareMount) {
-	sameShare := func(a, b *argonv1.ShareMount) bool { return a.GetName() == b.GetName() }
+	sameShare := func(a, b *argonv1.ShareMount) bool {
+		return a.GetName() == b.GetName() && a.GetExternal() == b.GetExternal() && a.GetSubPath() == b.GetSubPath()
+	}
 	s.Shares = dropWithdrawn(p, "share mounts", s.GetShares(), current, sameShare)
 	for _, saved := range s.GetShares() {
 		writable := func(now *argonv1.ShareMount) bool { return sameShare(saved, now) && !now.GetReadOnly() }
 		if !saved.GetReadOnly() && !slices.ContainsFunc(current, writable) {
-			p.notef("share %s stays read-only", saved.GetName())
+			p.notef("share %s stays read-only", record.ShareName(saved))
 			saved.ReadOnly = true
 		}
 	}

@@ -59,6 +59,13 @@ func TestRestoreInPlaceKeepsRestrictions(t *testing.T) {
 			current: `template {shares {name: "s" path: "/new" read_only: true}}`,
 			want:    `template {shares {name: "s" path: "/old" read_only: true}}`,
 		},
+		"host network": {
+			saved: `template {container {host_network: true}}`, current: `template {networks {network_id: "n"} container {}}`,
+		},
+		"external share": {
+			saved:   `template {shares {external: "nas" path: "/a"}}`,
+			current: `template {shares {external: "nas" sub_path: "a" path: "/a"}}`, want: `template {}`, stops: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			app, p := appWith(t, tc.saved), planOver(appWith(t, tc.current))

@@ -43,6 +43,17 @@ func ReadUsage(pids map[string]int) (map[string]Usage, error) {
 	return used, nil
 }
 
+// DirOf returns the directory of a process's v2 cgroup.
+func DirOf(pid int) (string, error) {
+	mounts, mountsErr := os.ReadFile("/proc/self/mountinfo")
+	self, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	dir := ownGroups(parseMounts(string(mounts)), parseSelf(string(self))).v2
+	if dir == "" {
+		return "", fmt.Errorf("find the v2 cgroup of process %d: %w", pid, cmp.Or(mountsErr, err, os.ErrNotExist))
+	}
+	return dir, nil
+}
+
 // parseUsage returns the CPU time from cpu.stat, which is in microseconds (cgroup-v2, "CPU
 // Interface Files").
 func parseUsage(stat string) (time.Duration, bool) {

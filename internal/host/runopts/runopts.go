@@ -23,6 +23,8 @@ type Options struct {
 	Init bool `json:"init,omitempty"`
 	// StdinOpen makes reads of standard input block instead of returning EOF.
 	StdinOpen bool `json:"stdin_open,omitempty"`
+	// HostNetwork runs the container in the server's network namespace.
+	HostNetwork bool `json:"host_network,omitempty"`
 	// OOMScoreAdj is the oom_score_adj of the container's processes, from 0 to 1000; see proc(5).
 	OOMScoreAdj int `json:"oom_score_adj,omitempty"`
 	// ShmBytes is the size of /dev/shm. Zero means [DefaultShmBytes].

@@ -333,7 +333,7 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 	host.add(drop)
 
 	// The traffic of a user-mode NIC comes from QEMU's sockets on this host. Like an external host, such
-	// a machine may reach an overlay only through a floating IP.
+	// a machine may reach an overlay only through a floating IP. The same holds for a container in the host network.
 	rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput,
 		Priority: nftables.ChainPriorityFilter,
@@ -341,6 +341,7 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 		join(not(to(bridges)), accept),
 		join(redirected(), accept),
 		join(sentByHypervisor(), drop),
+		join(marked(layout.MarkHostNetwork), drop),
 	)
 }
 

@@ -10,4 +10,6 @@ const (
 	MarkTransparent = 0xa2
 	// MarkDiverted marks a reply in such a connection. The host must deliver the packet locally.
 	MarkDiverted = 0xa3
+	// MarkHostNetwork marks the sockets of the containers that use the host network.
+	MarkHostNetwork = 0xa4
 )

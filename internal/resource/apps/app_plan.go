@@ -177,6 +177,9 @@ func resolveAppNetworks(st *catalog.State, app *catalogv1.App) error {
 	if c.GetContainer().GetBus() {
 		return nil // the bus is reached through its socket
 	}
+	if c.GetContainer().GetHostNetwork() {
+		return checkHostNetwork(is, c)
+	}
 	if len(c.GetNetworks()) == 0 && !filetool.IsIdle(c.GetContainer().GetCommand()) {
 		c.Networks = networks.DefaultInterfaces(st, 1)
 	}
@@ -265,7 +268,7 @@ func checkAppFits(st *catalog.State, app *catalogv1.App) error {
 	}
 	is := resourceOf(app)
 	if app.GetSpec().GetEverywhere() && len(appplan.Slots(st, app)) == 0 {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s: no server matches the required zone and labels", is)
+		return resource.Errorf(resource.ReasonNoCapacity, "%s: no server matches the required zone, labels and host paths", is)
 	}
 	next := st.Clone()
 	next.Apps.Put(app.GetMeta().GetId(), app)

@@ -117,6 +117,26 @@ func checkShareIsolation(s *argonv1.MachineSpec) error {
 	return nil
 }
 
+// checkHostNetwork rejects the settings that need a network namespace of the container's own.
+func checkHostNetwork(is resource.Object, s *argonv1.MachineSpec) error {
+	c, conflict := s.GetContainer(), ""
+	switch {
+	case len(s.GetNetworks()) > 0:
+		conflict = "a network"
+	case len(s.GetPorts()) > 0:
+		conflict = "published ports"
+	case s.GetLimits().GetNetworkBytesPerSecond() != 0:
+		conflict = "a bandwidth limit"
+	case slices.ContainsFunc(slices.Collect(maps.Keys(c.GetSysctls())), runopts.IsNetworkSysctl):
+		conflict = "network sysctls"
+	case slices.Contains(c.GetCapabilities(), "NET_ADMIN"), slices.Contains(c.GetCapabilities(), "NET_RAW"):
+		conflict = "the capabilities NET_ADMIN and NET_RAW"
+	default:
+		return nil
+	}
+	return resource.Invalidf("%s: an app that uses the host network cannot have %s: remove one of the two", is, conflict)
+}
+
 // isUnderAny reports whether a path is one of the directories or is inside one of them.
 func isUnderAny(name string, dirs ...string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return filetree.Within(name, dir) })
@@ -169,7 +189,7 @@ func checkWritableSecret(s *argonv1.AppSpec, use *argonv1.SecretRef) error {
 		consider(v.GetPath(), !v.GetReadOnly() && (path.Clean(v.GetPath()) != file || v.GetSubPath() != ""))
 	}
 	for _, m := range s.GetTemplate().GetShares() {
-		consider(m.GetPath(), !m.GetReadOnly())
+		consider(m.GetPath(), !m.GetReadOnly() && m.GetExternal() == "")
 	}
 	for _, t := range c.GetTmpfs() {
 		consider(t.GetPath(), false)

@@ -24,7 +24,10 @@ import (
 // Kind returns the rules of apps.
 func Kind() standard.Kind {
 	rules := Rules()
-	rules.Check = func(_ context.Context, _ standard.Write, old, app *catalogv1.App) error {
+	rules.Check = func(ctx context.Context, w standard.Write, old, app *catalogv1.App) error {
+		if err := resource.CheckRequestedGrants(ctx, w.State, old.GetSpec().GetTemplate(), app.GetSpec().GetTemplate()); err != nil {
+			return err
+		}
 		return cmp.Or(checkNotShare(old), checkNotServerMount(old), checkNotFileServer(app.GetMeta().GetName(), app.GetSpec()))
 	}
 	rules.Derive = func(_ *catalog.State, app *catalogv1.App) proto.Message { return Spec(app) }

@@ -6,6 +6,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/backups"
 	"github.com/argon-cluster/argon/internal/resource/devicepools"
+	"github.com/argon-cluster/argon/internal/resource/externalshares"
 	"github.com/argon-cluster/argon/internal/resource/firewall"
 	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/resource/machines"
@@ -28,6 +29,7 @@ func All() standard.Kinds {
 		backups.PolicyKind(),
 		backups.TargetKind(),
 		devicepools.Kind(),
+		externalshares.Kind(),
 		firewall.Kind(),
 		images.Kind(),
 		images.RegistryKind(),

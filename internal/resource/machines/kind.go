@@ -45,11 +45,8 @@ func rules(imported bool) standard.Kind {
 
 // checkRequest also sets the defaults that depend on the image or on the current spec.
 func checkRequest(ctx context.Context, w standard.Write, old, m *catalogv1.Machine) error {
-	if !resource.IsClusterAdmin(ctx, w.State) { // The errors that precede admission would reveal which pools exist.
-		project := record.ProjectName(m.GetMeta().GetProject())
-		if err := resource.CheckDevicePools(w.State, project, old.GetSpec(), m.GetSpec()); err != nil {
-			return err
-		}
+	if err := resource.CheckRequestedGrants(ctx, w.State, old.GetSpec(), m.GetSpec()); err != nil {
+		return err
 	}
 	if old == nil {
 		return setDefaults(w.State, m)

@@ -2,6 +2,7 @@ package machines
 
 import (
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
@@ -31,37 +33,67 @@ func CheckSharePath(is resource.Object, share, at string) error {
 // paths. The "taken" argument lists the paths that the workload's other mounts use.
 func CheckShares(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, taken []string) error {
 	for _, use := range s.GetShares() {
-		app := sharerecord.Named(st, use.GetName())
-		network := sharerecord.NetworkID(app.GetSpec().GetTemplate())
-		switch {
-		case app == nil:
-			return resource.Errorf(resource.ReasonNotFound, "%s: share %q does not exist", is, use.GetName()).
-				Suggest(resource.Remedy(resource.ActionCreate, "share", use.GetName()))
-		case app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
-			return resource.Errorf(resource.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
-		case app.GetSubvolume().GetBackupJobId() != "":
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is still being restored from a backup", is, use.GetName())
-		case app.GetSubvolume() != nil && is.Kind != "machine" && sharerecord.Settings(app).GetRootSquash():
-			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
-		case !reachesShare(s, app):
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
-				is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
-		case use.GetSeed() && is.Kind == "machine":
-			return resource.Invalidf("%s: share %s: only an app can seed a share", is, use.GetName())
-		case use.GetPath() == "" && is.Kind == "machine":
+		check := checkShareMount
+		if use.GetExternal() != "" {
+			check = checkExternalMount
+		}
+		if err := check(st, is, s, use); err != nil {
+			return err
+		}
+		if use.GetPath() == "" && is.Kind == "machine" {
 			continue
 		}
 		at := path.Clean(use.GetPath())
-		if err := CheckSharePath(is, use.GetName(), use.GetPath()); err != nil {
+		if err := CheckSharePath(is, record.ShareName(use), use.GetPath()); err != nil {
 			return err
 		}
 		if slices.Contains(taken, at) {
-			return resource.Invalidf("%s: share %s: mount path %s is already in use", is, use.GetName(), at)
+			return resource.Invalidf("%s: share %s: mount path %s is already in use", is, record.ShareName(use), at)
 		}
 		use.Path, taken = at, append(taken, at)
 	}
 	return checkNotNested(is, s, taken)
+}
+
+func checkShareMount(st *catalog.State, is resource.Object, s *argonv1.MachineSpec, use *argonv1.ShareMount) error {
+	app := sharerecord.Named(st, use.GetName())
+	network := sharerecord.NetworkID(app.GetSpec().GetTemplate())
+	switch {
+	case app == nil:
+		return resource.Errorf(resource.ReasonNotFound, "%s: share %q does not exist", is, use.GetName()).
+			Suggest(resource.Remedy(resource.ActionCreate, "share", use.GetName()))
+	case app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED:
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s: share %s is being removed", is, use.GetName())
+	case app.GetSubvolume().GetBackupJobId() != "":
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is still being restored from a backup", is, use.GetName())
+	case app.GetSubvolume() != nil && is.Kind != "machine" && sharerecord.Settings(app).GetRootSquash():
+		return resource.Errorf(resource.ReasonUnsuitable,
+			"%s: share %s has root squash, which a direct mount of CephFS cannot enforce", is, use.GetName())
+	case !reachesShare(s, app):
+		return resource.Errorf(resource.ReasonUnsuitable, "%s: share %s is in network %s, and the %s has no NIC there",
+			is, use.GetName(), st.Networks.Get(network).GetMeta().GetName(), is.Kind)
+	case use.GetSeed() && is.Kind == "machine":
+		return resource.Invalidf("%s: share %s: only an app can seed a share", is, use.GetName())
+	case use.GetSubPath() != "":
+		return resource.Invalidf("%s: share %s: only the mount of an external share can have a subpath", is, use.GetName())
+	}
+	return nil
+}
+
+func checkExternalMount(st *catalog.State, is resource.Object, _ *argonv1.MachineSpec, use *argonv1.ShareMount) error {
+	switch name, sub := use.GetExternal(), use.GetSubPath(); {
+	case use.GetName() != "":
+		return resource.Invalidf("%s: a mount names either share %s or external share %s, not both", is, use.GetName(), name)
+	case is.Kind == "machine":
+		return resource.Invalidf("%s: only an app can mount external share %s: mount the files in the guest", is, name)
+	case use.GetSeed():
+		return resource.Invalidf("%s: external share %s cannot be seeded", is, name)
+	case sub != "" && !filepath.IsLocal(sub):
+		return resource.Invalidf("%s: external share %s: invalid subpath %.60q (want a relative path inside it)", is, name, sub)
+	case sharerecord.External(st, name) == nil:
+		return resource.NotFound(catalog.KindExternalShare, name)
+	}
+	return nil
 }
 
 // checkNotNested refuses a container's mount inside a share. Another client of the share could
@@ -81,7 +113,7 @@ func checkNotNested(is resource.Object, s *argonv1.MachineSpec, paths []string) 
 		if i := slices.IndexFunc(paths, func(p string) bool { return strings.HasPrefix(p, use.GetPath()+"/") }); i >= 0 {
 			return resource.Invalidf("%s: mount path %s is inside share %s, whose other clients could redirect it: "+
 				"mount it elsewhere, and put a symlink in the share",
-				is, paths[i], use.GetName())
+				is, paths[i], record.ShareName(use))
 		}
 	}
 	return nil

@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/apps"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -207,6 +208,9 @@ func (s Service) FetchSecretKey(_ context.Context, req *peerv1.FetchSecretKeyReq
 
 // FetchSecretValue returns the value of a secret that the machine in the request uses.
 func (s Service) FetchSecretValue(ctx context.Context, req *peerv1.FetchSecretValueRequest) (*peerv1.FetchSecretValueResponse, error) {
+	if req.GetExternalShare() != "" {
+		return s.fetchPassword(ctx, req)
+	}
 	// A request for a specific version can be answered from this server's cached copy of the
 	// catalog, so that containers can restart without quorum.
 	st := s.Env.View.State()
@@ -234,6 +238,19 @@ func (s Service) FetchSecretValue(ctx context.Context, req *peerv1.FetchSecretVa
 		return nil, err
 	}
 	return &peerv1.FetchSecretValueResponse{Value: value}, nil
+}
+
+// fetchPassword returns the password of an external share that the machine in the request mounts. It needs no quorum.
+func (s Service) fetchPassword(ctx context.Context, req *peerv1.FetchSecretValueRequest) (*peerv1.FetchSecretValueResponse, error) {
+	st := s.Env.View.State()
+	for _, e := range sharerecord.ExternalOf(st, st.Machines.Get(req.GetMachineId()).GetSpec()) {
+		if e.GetMeta().GetName() == req.GetExternalShare() {
+			value, err := OpenInternal(ctx, s.Env.Secrets, st, sharerecord.PasswordSecret(e))
+			return &peerv1.FetchSecretValueResponse{Value: value}, err
+		}
+	}
+	return nil, resource.Errorf(resource.ReasonNotAllowed, "machine %.40q does not mount external share %.64q",
+		req.GetMachineId(), req.GetExternalShare())
 }
 
 // usesSecret reports whether the request's machine uses that version of the secret.

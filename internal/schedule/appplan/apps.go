@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -173,7 +174,7 @@ func hasVolumeElsewhere(st *catalog.State, app *catalogv1.App, number uint32, se
 	})
 }
 
-// MatchesServer reports whether a server has the architecture, zone and labels that the app requires.
+// MatchesServer reports whether a server has the architecture, zone, labels and host paths that the app requires.
 func MatchesServer(st *catalog.State, app *catalogv1.App, s *argonv1.Server) bool {
 	if at := record.ServerMount(app.GetSpec().GetTemplate()); at != nil {
 		return at.GetServerId() == s.GetMeta().GetId()
@@ -190,7 +191,8 @@ func MatchesServer(st *catalog.State, app *catalogv1.App, s *argonv1.Server) boo
 			return false
 		}
 	}
-	return true
+	lacks := func(e *catalogv1.ExternalShare) bool { return !sharerecord.AvailableOn(e, s.GetMeta().GetId()) }
+	return !slices.ContainsFunc(sharerecord.ExternalOf(st, app.GetSpec().GetTemplate()), lacks)
 }
 
 // Name returns an instance's name, which is also its machine name and its host name on the network.

@@ -48,7 +48,7 @@ func StartsFirst(s *argonv1.AppSpec) bool {
 	c := s.GetTemplate().GetContainer()
 	writable := func(m *argonv1.ShareMount) bool { return !m.GetReadOnly() }
 	numbered := func(text string) bool { return expandInstance(text, 1) != text }
-	return len(c.GetDevices()) == 0 && !slices.ContainsFunc(s.GetTemplate().GetShares(), writable) &&
+	return len(c.GetDevices()) == 0 && !c.GetHostNetwork() && !slices.ContainsFunc(s.GetTemplate().GetShares(), writable) &&
 		!slices.ContainsFunc(slices.Concat(c.GetCommand(), c.GetArguments(), c.GetEnvironment(), []string{c.GetHostname()}), numbered)
 }
 

@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -121,6 +122,10 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 	if d.NFSClient {
 		add(errors.New("no available server can mount a share: this requires a kernel with the NFS 4 client (module nfsv4)"),
 			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSClient) })
+	}
+	for _, e := range d.ExternalShares {
+		add(fmt.Errorf("no available server has the host path of external share %s", e.GetMeta().GetName()),
+			func(s *argonv1.Server) bool { return sharerecord.AvailableOn(e, s.GetMeta().GetId()) })
 	}
 	if d.Started.GetCpuLevel() != argonv1.CpuLevel_CPU_LEVEL_UNSPECIFIED {
 		add(errors.New("no available server has a CPU compatible with the one the machine was started on"),

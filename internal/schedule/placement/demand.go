@@ -37,6 +37,8 @@ type Demand struct {
 	NFSServer, NFSClient bool
 	// CephFSGateway and CephFSClient are the equivalents for a share in a Ceph store.
 	CephFSGateway, CephFSClient bool
+	// ExternalShares restricts placement to the servers that have the host paths among them.
+	ExternalShares []*catalogv1.ExternalShare
 	// ServerMount is true for the instance that holds a mount for the server in the On field. That
 	// server does not need the compute role.
 	ServerMount bool

@@ -40,9 +40,10 @@ func NeedsOf(st *catalog.State, m *catalogv1.Machine) (n Needs) {
 	n.CephGateway = n.NFSServer && st.Apps.Get(m.GetInstanceOf().GetAppId()).GetSubvolume() != nil
 	n.CephClient = n.CephGateway
 	for _, use := range m.GetSpec().GetShares() {
-		if InCeph(st.InProjectOf(m), use.GetName()) {
+		switch {
+		case InCeph(st.InProjectOf(m), use.GetName()):
 			n.CephClient = true
-		} else {
+		case use.GetExternal() == "", External(st, use.GetExternal()).GetSpec().GetNfs() != "":
 			n.NFSClient = true
 		}
 	}

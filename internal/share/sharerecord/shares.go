@@ -59,6 +59,14 @@ func Mounts(st *catalog.State, m *catalogv1.Machine) (list []share.Mount, err er
 		if use.GetPath() == "" {
 			continue
 		}
+		if use.GetExternal() != "" {
+			mount, err := externalMount(st, m, use)
+			if err != nil {
+				return nil, err
+			}
+			list = append(list, mount)
+			continue
+		}
 		server := catalog.Named(&st.Machines, use.GetName())
 		addresses := Addresses(server, NetworkID(server.GetSpec()))
 		if server.GetInstanceOf() == nil || len(addresses) == 0 {

@@ -43,15 +43,16 @@ type BackupDefinition struct {
 	// The original IDs of the shares that the workload mounts, keyed by their names.
 	ShareIds map[string]string `protobuf:"bytes,22,rep,name=share_ids,json=shareIds,proto3" json:"share_ids,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Of the remaining fields, a workload's backup has only firewall_rules and machines.
-	Settings      *v1.Settings    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
-	Projects      []*Project      `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
-	Users         []*User         `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
-	Groups        []*Group        `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
-	Notifiers     []*Notifier     `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
-	DevicePools   []*DevicePool   `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
-	FirewallRules []*FirewallRule `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
-	FloatingIps   []*FloatingIP   `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
-	Policies      []*BackupPolicy `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
+	Settings       *v1.Settings     `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
+	Projects       []*Project       `protobuf:"bytes,10,rep,name=projects,proto3" json:"projects,omitempty"`
+	Users          []*User          `protobuf:"bytes,11,rep,name=users,proto3" json:"users,omitempty"`
+	Groups         []*Group         `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
+	Notifiers      []*Notifier      `protobuf:"bytes,13,rep,name=notifiers,proto3" json:"notifiers,omitempty"`
+	DevicePools    []*DevicePool    `protobuf:"bytes,14,rep,name=device_pools,json=devicePools,proto3" json:"device_pools,omitempty"`
+	ExternalShares []*ExternalShare `protobuf:"bytes,23,rep,name=external_shares,json=externalShares,proto3" json:"external_shares,omitempty"`
+	FirewallRules  []*FirewallRule  `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
+	FloatingIps    []*FloatingIP    `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
+	Policies       []*BackupPolicy  `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
 	// The machines and instances to which firewall rules and floating IPs refer, and the app's instances.
 	Machines []*v1.Meta `protobuf:"bytes,18,rep,name=machines,proto3" json:"machines,omitempty"`
 	// The subjects that the backup's policy covered.
@@ -204,6 +205,13 @@ func (x *BackupDefinition) GetDevicePools() []*DevicePool {
 	return nil
 }
 
+func (x *BackupDefinition) GetExternalShares() []*ExternalShare {
+	if x != nil {
+		return x.ExternalShares
+	}
+	return nil
+}
+
 func (x *BackupDefinition) GetFirewallRules() []*FirewallRule {
 	if x != nil {
 		return x.FirewallRules
@@ -311,7 +319,7 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1aargon/catalog/v1/app.proto\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x15argon/v1/backup.proto\x1a\x16argon/v1/cluster.proto\x1a\x13argon/v1/meta.proto\x1a\x1cargon/v1/share_service.proto\"\xe3\v\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1aargon/catalog/v1/app.proto\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x15argon/v1/backup.proto\x1a\x16argon/v1/cluster.proto\x1a\x13argon/v1/meta.proto\x1a\x1cargon/v1/share_service.proto\"\xad\f\n" +
 	"\x10BackupDefinition\x123\n" +
 	"\amachine\x18\x01 \x01(\v2\x19.argon.catalog.v1.MachineR\amachine\x12<\n" +
 	"\n" +
@@ -331,7 +339,8 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\x05users\x18\v \x03(\v2\x16.argon.catalog.v1.UserR\x05users\x12/\n" +
 	"\x06groups\x18\f \x03(\v2\x17.argon.catalog.v1.GroupR\x06groups\x128\n" +
 	"\tnotifiers\x18\r \x03(\v2\x1a.argon.catalog.v1.NotifierR\tnotifiers\x12?\n" +
-	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12E\n" +
+	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12H\n" +
+	"\x0fexternal_shares\x18\x17 \x03(\v2\x1f.argon.catalog.v1.ExternalShareR\x0eexternalShares\x12E\n" +
 	"\x0efirewall_rules\x18\x0f \x03(\v2\x1e.argon.catalog.v1.FirewallRuleR\rfirewallRules\x12?\n" +
 	"\ffloating_ips\x18\x10 \x03(\v2\x1c.argon.catalog.v1.FloatingIPR\vfloatingIps\x12:\n" +
 	"\bpolicies\x18\x11 \x03(\v2\x1e.argon.catalog.v1.BackupPolicyR\bpolicies\x12*\n" +
@@ -385,12 +394,13 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*Group)(nil),            // 15: argon.catalog.v1.Group
 	(*Notifier)(nil),         // 16: argon.catalog.v1.Notifier
 	(*DevicePool)(nil),       // 17: argon.catalog.v1.DevicePool
-	(*FirewallRule)(nil),     // 18: argon.catalog.v1.FirewallRule
-	(*FloatingIP)(nil),       // 19: argon.catalog.v1.FloatingIP
-	(*BackupPolicy)(nil),     // 20: argon.catalog.v1.BackupPolicy
-	(*v1.Meta)(nil),          // 21: argon.v1.Meta
-	(*v1.BackupSubject)(nil), // 22: argon.v1.BackupSubject
-	(*Registry)(nil),         // 23: argon.catalog.v1.Registry
+	(*ExternalShare)(nil),    // 18: argon.catalog.v1.ExternalShare
+	(*FirewallRule)(nil),     // 19: argon.catalog.v1.FirewallRule
+	(*FloatingIP)(nil),       // 20: argon.catalog.v1.FloatingIP
+	(*BackupPolicy)(nil),     // 21: argon.catalog.v1.BackupPolicy
+	(*v1.Meta)(nil),          // 22: argon.v1.Meta
+	(*v1.BackupSubject)(nil), // 23: argon.v1.BackupSubject
+	(*Registry)(nil),         // 24: argon.catalog.v1.Registry
 }
 var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	5,  // 0: argon.catalog.v1.BackupDefinition.machine:type_name -> argon.catalog.v1.Machine
@@ -409,19 +419,20 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	15, // 13: argon.catalog.v1.BackupDefinition.groups:type_name -> argon.catalog.v1.Group
 	16, // 14: argon.catalog.v1.BackupDefinition.notifiers:type_name -> argon.catalog.v1.Notifier
 	17, // 15: argon.catalog.v1.BackupDefinition.device_pools:type_name -> argon.catalog.v1.DevicePool
-	18, // 16: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.catalog.v1.FirewallRule
-	19, // 17: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.catalog.v1.FloatingIP
-	20, // 18: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
-	21, // 19: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
-	22, // 20: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
-	4,  // 21: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry
-	21, // 22: argon.catalog.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	23, // 23: argon.catalog.v1.BackupSecret.registry:type_name -> argon.catalog.v1.Registry
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	18, // 16: argon.catalog.v1.BackupDefinition.external_shares:type_name -> argon.catalog.v1.ExternalShare
+	19, // 17: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.catalog.v1.FirewallRule
+	20, // 18: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.catalog.v1.FloatingIP
+	21, // 19: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
+	22, // 20: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
+	23, // 21: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
+	4,  // 22: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry
+	22, // 23: argon.catalog.v1.BackupSecret.meta:type_name -> argon.v1.Meta
+	24, // 24: argon.catalog.v1.BackupSecret.registry:type_name -> argon.catalog.v1.Registry
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_backup_proto_init() }

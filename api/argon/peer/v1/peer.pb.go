@@ -1235,8 +1235,10 @@ type FetchSecretValueRequest struct {
 	// The machine that uses the secret.
 	MachineId string `protobuf:"bytes,1,opt,name=machine_id,json=machineId,proto3" json:"machine_id,omitempty"`
 	// The secret's name and version, as in the machine's SecretRef.
-	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Name    string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// If set, the request is for the password of this external share, which the machine mounts.
+	ExternalShare string `protobuf:"bytes,4,opt,name=external_share,json=externalShare,proto3" json:"external_share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1290,6 +1292,13 @@ func (x *FetchSecretValueRequest) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *FetchSecretValueRequest) GetExternalShare() string {
+	if x != nil {
+		return x.ExternalShare
+	}
+	return ""
 }
 
 type FetchSecretValueResponse struct {
@@ -2141,12 +2150,13 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x15FetchSecretKeyRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"/\n" +
 	"\x16FetchSecretKeyResponse\x12\x15\n" +
-	"\x03key\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03key\"f\n" +
+	"\x03key\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03key\"\x8d\x01\n" +
 	"\x17FetchSecretValueRequest\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"5\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\x12%\n" +
+	"\x0eexternal_share\x18\x04 \x01(\tR\rexternalShare\"5\n" +
 	"\x18FetchSecretValueResponse\x12\x19\n" +
 	"\x05value\x18\x01 \x01(\fB\x03\x80\x01\x01R\x05value\",\n" +
 	"\x13FetchDiskKeyRequest\x12\x15\n" +

@@ -24,7 +24,7 @@ type cephClients struct {
 
 // openStorageNetwork must be called while the host's /proc is still visible.
 func (k *creator) openStorageNetwork() (err error) {
-	if k.spec.StorageNetwork == "" {
+	if len(k.spec.Shares) == 0 || k.spec.StorageNetwork == "" {
 		return nil
 	}
 	if k.storageNetwork, err = os.Open(k.spec.StorageNetwork); err != nil {

@@ -23,7 +23,7 @@ func (k *creator) configure(main *os.Process) error {
 	if err := errors.Join(k.setSysctls(main.Pid), k.setDomainName(main.Pid), showSomaxconn(main.Pid)); err != nil {
 		return errors.Join(err, main.Kill())
 	}
-	if !k.ownsNetwork && !k.spec.UsesHostIDs() && k.spec.HasCapability("NET_RAW") {
+	if !k.ownsNetwork && !k.spec.UsesHostIDs() && !k.spec.HostNetwork && k.spec.HasCapability("NET_RAW") {
 		k.warnings = append(k.warnings, "raw sockets are unavailable: this server's kernel cannot combine them with net.core sysctls")
 	}
 	k.linkMtab()
@@ -44,6 +44,9 @@ func inNamespace(pid int, kind string, f func() error) error {
 func (k *creator) setSysctls(pid int) error {
 	values := map[string]string{"net.ipv4.ip_unprivileged_port_start": "0", runopts.PingGroupRange: "0 2147483647"}
 	maps.Copy(values, k.spec.Sysctls)
+	if k.spec.HostNetwork {
+		maps.DeleteFunc(values, func(name, _ string) bool { return runopts.IsNetworkSysctl(name) })
+	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		err := k.setSysctl(pid, name, values[name])
 		if errors.Is(err, fs.ErrNotExist) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/externalmount"
 	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
@@ -23,14 +24,11 @@ func (k *creator) placeShares(all *mounts) error {
 	ctx, cancel := context.WithTimeout(context.Background(), shareTimeout)
 	defer cancel()
 	for i, m := range k.spec.Shares {
-		dir := container.ShareDir(i)
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		source, err := k.mountShare(ctx, all, m, container.ShareDir(i))
+		if err != nil {
 			return err
 		}
-		if err := k.mountShare(ctx, all, m, dir); err != nil {
-			return err
-		}
-		all.shares = append(all.shares, container.Mount{Source: dir, Target: m.Path})
+		all.shares = append(all.shares, container.Mount{Source: source, Target: m.Path})
 	}
 	for i, m := range k.spec.Shares { // after the mounts, because seeding can outlast shareTimeout
 		if err := k.fillShare(container.ShareDir(i), m); err != nil {
@@ -49,16 +47,24 @@ func (k *creator) fillShare(dir string, m share.Mount) error {
 	return k.installWithin(dir, m.Path)
 }
 
-func (k *creator) mountShare(ctx context.Context, all *mounts, m share.Mount, dir string) error {
+// mountShare returns the path to bind into the container.
+func (k *creator) mountShare(ctx context.Context, all *mounts, m share.Mount, dir string) (source string, err error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", err
+	}
+	if m.External != nil {
+		source = dir + container.ExternalSuffix(m.External.Protocol)
+		return source, externalmount.Mount(ctx, m, dir, source, k.storageNetwork)
+	}
 	if m.Ceph != nil {
-		return k.mountCeph(ctx, &all.cephClients, m, dir)
+		return dir, k.mountCeph(ctx, &all.cephClients, m, dir)
 	}
 	// The host name identifies the NFS client. A restarted instance has the same name, so the file
 	// server releases the locks of its predecessor at once.
 	if err := unix.Sethostname([]byte(cmp.Or(k.spec.Hostname, k.spec.ID))); err != nil {
-		return fmt.Errorf("set the NFS client's host name: %w", err)
+		return "", fmt.Errorf("set the NFS client's host name: %w", err)
 	}
-	return nfsmount.Mount(ctx, m, dir)
+	return dir, nfsmount.Mount(ctx, m, dir)
 }
 
 // protectDevices covers /dev with a read-only copy. The root user of a container with shares owns

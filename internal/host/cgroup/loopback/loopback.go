@@ -60,18 +60,42 @@ func Block(d cgroup.Dirs, ports Ports) error {
 		return fmt.Errorf("create the set of storage hosts: %w", err)
 	}
 	defer hosts.Close()
-	ipv4, ipv6 := refuseIPv4(ports, hosts), refuseIPv6(ports, hosts)
-	for _, a := range []struct {
-		at   ebpf.AttachType
-		code asm.Instructions
-	}{
-		{ebpf.AttachCGroupInet4Connect, ipv4},
-		{ebpf.AttachCGroupUDP4Sendmsg, ipv4},
-		{ebpf.AttachCGroupInet6Connect, ipv6},
-		{ebpf.AttachCGroupUDP6Sendmsg, ipv6},
+	return attachFilters(group, append(onlyIn(here), refuseIPv4(ports, hosts)...), append(onlyIn(here), refuseIPv6(ports, hosts)...))
+}
+
+// Exempt overrides Block for one v2 cgroup, whose container uses the host's network. Its processes may connect to
+// loopback addresses, and may bind privileged ports, which the capabilities of a user namespace do not allow. They can
+// neither connect to nor bind the given ports, on any host. Their sockets get a mark (SO_MARK) for the packet filter.
+// Exempt requires Linux 5.12.
+func Exempt(dir string, ports Ports, mark int32) error {
+	group, err := os.Open(dir)
+	if err != nil {
+		return fmt.Errorf("open the container's cgroup: %w", err)
+	}
+	defer group.Close()
+	ports.StorageHosts = nil
+	filter := func(verdict int32) asm.Instructions {
+		return append(refusePorts(ports, nil),
+			asm.Mov.Imm(asm.R0, verdict).WithSymbol("address"), asm.Return(),
+			asm.Mov.Imm(asm.R0, refuse).WithSymbol("refuse"), asm.Return())
+	}
+	setMark := asm.Instructions{
+		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
+	}
+	return errors.Join(
+		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, filter(allowPrivileged)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, filter(allowPrivileged)),
+		attachFilters(group, filter(allow), filter(allow)))
+}
+
+func attachFilters(group *os.File, ipv4, ipv6 asm.Instructions) error {
+	for at, code := range map[ebpf.AttachType]asm.Instructions{
+		ebpf.AttachCGroupInet4Connect: ipv4, ebpf.AttachCGroupUDP4Sendmsg: ipv4,
+		ebpf.AttachCGroupInet6Connect: ipv6, ebpf.AttachCGroupUDP6Sendmsg: ipv6,
 	} {
-		if err := attach(group, a.at, append(onlyIn(here), a.code...)); err != nil {
-			return fmt.Errorf("attach loopback filter (%v): %w", a.at, err)
+		if err := attach(group, ebpf.CGroupSockAddr, at, code); err != nil {
+			return fmt.Errorf("attach loopback filter (%v): %w", at, err)
 		}
 	}
 	return nil
@@ -116,17 +140,21 @@ func onlyIn(network uint64) asm.Instructions {
 }
 
 // attach loads an eBPF program and attaches it to the cgroup. The new program replaces any program
-// that an earlier daemon attached. No attach flags are passed, so the kernel keeps only one program
-// per attach type.
-func attach(group *os.File, at ebpf.AttachType, code asm.Instructions) error {
+// that an earlier daemon attached. The kernel runs only the program of the innermost cgroup that has one.
+func attach(group *os.File, kind ebpf.ProgramType, at ebpf.AttachType, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-		Name: "argon_loopback", Type: ebpf.CGroupSockAddr, AttachType: at, Instructions: code, License: "Apache-2.0",
+		Name: "argon_loopback", Type: kind, AttachType: at, Instructions: code, License: "Apache-2.0",
 	})
 	if err != nil {
 		return err
 	}
 	defer program.Close()
-	return link.RawAttachProgram(link.RawAttachProgramOptions{Target: int(group.Fd()), Program: program, Attach: at})
+	o := link.RawAttachProgramOptions{Target: int(group.Fd()), Program: program, Attach: at, Flags: unix.BPF_F_ALLOW_OVERRIDE}
+	if err = link.RawAttachProgram(o); errors.Is(err, unix.EPERM) {
+		o.Flags = 0 // An earlier version attached its program without the flag. Exempt fails until the cgroup is recreated.
+		return link.RawAttachProgram(o)
+	}
+	return err
 }
 
 // Offsets of fields in struct bpf_sock_addr (linux/bpf.h). The values are in network byte order.
@@ -138,8 +166,14 @@ const (
 	offsetProtocol = 36
 )
 
+// offsetMark is the offset of a field in struct bpf_sock.
+const offsetMark = 16
+
 // Program verdicts. The kernel passes the address in R1 and reads the verdict from R0.
 const refuse, allow = 0, 1
+
+// allowPrivileged also sets BPF_RET_BIND_NO_CAP_NET_BIND_SERVICE.
+const allowPrivileged = allow | 2
 
 // refuseIPv4 rejects 127.0.0.0/8 except for DNS, and 0.0.0.0/8, which Linux also treats as local.
 func refuseIPv4(ports Ports, hosts *ebpf.Map) asm.Instructions {

@@ -29,6 +29,14 @@ const instancesField: Field = { label: "Instances", type: "number", flag: "insta
 
 const volumeSyntax = "NAME:PATH[,size=SIZE][,subpath=DIR][,nocopy]";
 
+const shareSyntax = "NAME:PATH[,ro] or external/NAME[/SUBPATH]:PATH[,ro]";
+
+function parseShare(line: string) {
+  const pattern = /^(?:external\/([^/:]+)(?:\/([^:]+))?|([^/:]+)):([^,]+)(,ro)?$/;
+  const [external, subPath, name, path, mode] = match(line, pattern, "share", shareSyntax);
+  return { external, subPath, name, path, readOnly: !!mode };
+}
+
 function parseVolume(line: string) {
   const [name, path, size, subPath, noCopy] = match(
     line,
@@ -75,6 +83,7 @@ export const runApp = (job: boolean) =>
       args: { label: "Arguments", type: "list", hint: "One on each line." },
       env: environmentField,
       volumes: { label: "Volumes", type: "list", flag: "volume", hint: volumeSyntax },
+      shares: { label: "Shares", type: "list", flag: "share", hint: shareSyntax },
       secrets: { label: "Secret variables", type: "list", flag: "env-secret", hint: "NAME=SECRET" },
       ...runtimeFields,
     },
@@ -96,6 +105,7 @@ export const runApp = (job: boolean) =>
         template: {
           memoryBytes: parseSize(v.memory),
           ports: parsePublishedPorts(v.ports),
+          shares: lines(v.shares).map(parseShare),
           networks: v.network ? [{ networkId: v.network }] : [],
           container: {
             ...parseRuntimeOptions(v),

@@ -95,6 +95,7 @@ const loadProject: Action = {
   command: (v) => [...applyCommand(v), "--dry-run"],
   async run(v, { files: chosen = [] }) {
     const { name, directory, project } = v;
+    const { resources } = await call(rpc.resource.listResources, { kind: "external-share" }, { project });
     const converted = await call(
       rpc.apply.convertCompose,
       {
@@ -103,6 +104,7 @@ const loadProject: Action = {
         files: await readProject(v, chosen),
         environment: lines(v.variables),
         profiles: lines(v.profiles),
+        externalShares: resources.flatMap((r) => (r.kind.case === "externalShare" ? [r.kind.value] : [])),
       },
       { project },
     );

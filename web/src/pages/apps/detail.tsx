@@ -41,6 +41,7 @@ function Instances({ app }: Props) {
             Revision: app.status.revision,
             "Memory limit": bytes(spec?.template?.memoryBytes),
             "Depends on": <Tags items={spec?.dependsOn.map(dependencyName) ?? []} />,
+            Shares: <Tags items={spec?.template?.shares.map((m) => `${m.name || m.external}:${m.path}`) ?? []} />,
             ...(spec?.job
               ? {
                   Tasks: `${app.status.done} done, ${app.status.failed} failed`,

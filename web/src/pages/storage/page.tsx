@@ -21,6 +21,7 @@ import { lines, parseSize } from "@/lib/parse";
 import { createAction, deleteAction, updateAction } from "@/lib/resource";
 import { backUp } from "@/pages/backups/actions";
 import { machineState } from "@/pages/machines/actions";
+import { ExternalShares } from "@/pages/storage/external";
 import { Images } from "@/pages/storage/images";
 import { Orphans } from "@/pages/storage/orphans";
 import { Registries } from "@/pages/storage/registries";
@@ -219,6 +220,7 @@ export function StoragePage() {
           Volumes: <Volumes />,
           Snapshots: <Snapshots volumes={live.volume.visible} />,
           Shares: <Shares />,
+          "External shares": <ExternalShares />,
           Images: <Images />,
           Registries: <Registries />,
           Disks: seesCluster() && <Disks servers={live.server.all} />,
