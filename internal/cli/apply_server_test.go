@@ -139,10 +139,6 @@ func (s *apiServer) addFixtures() {
 		s.must(store.Images.Create(ctx, i))
 	}
 	s.must(store.Txn().CreateUnchecked(&catalogv1.DevicePool{Meta: meta("sample"), Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}}}).Commit(ctx))
-	for _, name := range []string{"sample", "other"} {
-		e := &catalogv1.ExternalShare{Meta: meta(name), Spec: &argonv1.ExternalShareSpec{Smb: "//nas/" + name}}
-		s.must(store.Txn().CreateUnchecked(e).Commit(ctx))
-	}
 	for _, name := range []string{"key", "cert"} {
 		s.must(store.Secrets.Create(ctx, &catalogv1.Secret{Meta: meta(name), Values: []*argonv1.SecretValue{{Version: 7}}}))
 	}

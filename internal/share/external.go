@@ -85,11 +85,11 @@ func (e External) Option(names ...string) (value string, ok bool) {
 
 // reservedOptions maps the options that an external share cannot have to the reason.
 var reservedOptions = map[string]string{
-	"addr ip mountaddr unc source":                     "the source names the host",
+	"addr ip mountaddr unc source":                                 "the source names the host",
 	"user username pass password password2 guest cred credentials": "set the user and the password instead",
-	"ro rw":                                            "use the read-only setting instead",
-	"sharecache nosharecache sharesock nosharesock":    "each mount must be able to fail on its own",
-	strings.Join(HelperOptions, " "): "the kernel's client does not implement it",
+	"ro rw": "use the read-only setting instead",
+	"sharecache nosharecache sharesock nosharesock": "each mount must be able to fail on its own",
+	strings.Join(HelperOptions, " "):                "the kernel's client does not implement it",
 }
 
 // HelperOptions are common in fstab(5), but apply only to mount(8), its helpers and local file systems.

@@ -36,6 +36,7 @@ func TestHostPath(t *testing.T) {
 
 	c.write("compose.yaml", "{name: shop, services: {a: {image: saved, user: '0', volumes: ['%s/data/a/b:/data']}}}", c.dir)
 	c.prints("apply -f .", "through external share data")
+	c.prints("apply -f .", "nothing to change")
 	c.check(true, "", "app", "exec", "shop-a", "--", "sh", "-c", "echo kept >/data/file")
 	c.prints("delete -f . --volumes --yes", "")
 	c.prints("app rm web escape alias --force --yes", "")

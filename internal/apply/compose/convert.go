@@ -53,12 +53,12 @@ type converter struct {
 	report
 	project *types.Project
 	// unresolved is the project with its paths as written.
-	unresolved *types.Project
-	seed       func(Seed)
+	unresolved     *types.Project
+	seed           func(Seed)
 	externalShares []*argonv1.ExternalShare
-	defaults   projectExtension
-	services   []*service
-	documents  map[documentKey]document
+	defaults       projectExtension
+	services       []*service
+	documents      map[documentKey]document
 }
 
 type documentKey struct{ requestType, name string }

@@ -167,7 +167,7 @@ func (j *job) addSecret(ctx context.Context, d *catalogv1.BackupDefinition, s *c
 func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.BackupDefinition, error) {
 	d := &catalogv1.BackupDefinition{
 		Settings: st.Cluster.GetSettings(), Projects: permanent(st, &st.Projects), Users: permanent(st, &st.Users),
-		Groups:    permanent(st, &st.Groups), ExternalShares: permanent(st, &st.ExternalShares),
+		Groups: permanent(st, &st.Groups), ExternalShares: permanent(st, &st.ExternalShares),
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
 		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),

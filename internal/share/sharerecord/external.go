@@ -16,7 +16,9 @@ func External(st *catalog.State, name string) *catalogv1.ExternalShare {
 }
 
 // PasswordSecret returns the name of the internal secret that holds an external share's password.
-func PasswordSecret(e *catalogv1.ExternalShare) string { return "external-share-" + e.GetMeta().GetId() }
+func PasswordSecret(e *catalogv1.ExternalShare) string {
+	return "external-share-" + e.GetMeta().GetId()
+}
 
 // Source returns what a spec says about the files and their protocol.
 func Source(s *argonv1.ExternalShareSpec) share.External {
