@@ -61,6 +61,7 @@ var Long = []string{
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown", "TestOldDataCarriesOver",
 	"TestBackupFaults", "TestBackupFiles", "TestCompose", "TestFloatingIP", "TestMachineRun", "TestParavirtualDevices",
+	"TestBadDisks", "TestRotateKey", "TestEncryptedNetwork", "TestMigrationFaults", "TestOtherServersFail", "TestP2VImport",
 	// These tests wait for several sampling or notification intervals.
 	"TestUsageHistory", "TestNotifications",
 	// These tests take the console through several failovers and certificate renewals.

@@ -238,7 +238,7 @@ func (r *restorer) restoreExternalShare(ctx context.Context, st *catalog.State, 
 	e.Spec.Servers = slices.DeleteFunc(e.Spec.Servers, func(id string) bool { return !st.Servers.Has(id) })
 	err := r.createResource(ctx, externalshares.Kind(), e)
 	if err == nil && len(e.GetSpec().GetServers()) < len(saved.GetSpec().GetServers()) {
-		r.notef("external share %s has lost servers: name those that have %s", e.GetMeta().GetName(), e.GetSpec().GetHostPath())
+		r.notef("external share %s has lost servers: name the servers with %s", e.GetMeta().GetName(), e.GetSpec().GetHostPath())
 	}
 	return err
 }

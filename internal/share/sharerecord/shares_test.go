@@ -63,7 +63,7 @@ func TestExportDeniesServers(t *testing.T) {
 
 func TestMounts(t *testing.T) {
 	st := testState(t)
-	if got, err := Mounts(st, st.Machines.Get("dev")); err != nil || fmt.Sprint(got) != "[{home 10.0.0.2 /a true false <nil>}]" {
+	if got, err := Mounts(st, st.Machines.Get("dev")); err != nil || fmt.Sprint(got) != "[{home 10.0.0.2 /a true false <nil> <nil>}]" {
 		t.Errorf("mounts of dev = %v, %v", got, err)
 	}
 	if got, err := Mounts(st, st.Machines.Get("stranger")); err == nil {
