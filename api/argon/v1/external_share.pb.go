@@ -281,7 +281,7 @@ var File_argon_v1_external_share_proto protoreflect.FileDescriptor
 
 const file_argon_v1_external_share_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/v1/external_share.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\"\xbd\x01\n" +
+	"\x1dargon/v1/external_share.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x1bbuf/validate/validate.proto\"\xbd\x01\n" +
 	"\rExternalShare\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12/\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1b.argon.v1.ExternalShareSpecR\x04spec\x125\n" +
@@ -350,7 +350,6 @@ func file_argon_v1_external_share_proto_init() {
 		return
 	}
 	file_argon_v1_meta_proto_init()
-	file_argon_v1_permission_proto_init()
 	file_argon_v1_rules_proto_init()
 	file_argon_v1_external_share_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
