@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	_ "github.com/argon-cluster/argon/internal/host/noavx512" // XXH3 is faster without it.
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
