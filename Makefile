@@ -113,7 +113,7 @@ needs-ci:
 .PHONY: needs-long
 needs-long: needs-ci $(SEAWEEDFS)
 	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime smbd=samba
-	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld
+	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld prometheus=prometheus
 
 $(SEAWEEDFS):
 	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the weed binary of SeaweedFS to $@" >&2; exit 1; }
@@ -235,6 +235,7 @@ fuzz: ## Run each fuzz test in turn for FUZZTIME
 
 .PHONY: bench
 bench: needs-ci build $(GUEST) ## Benchmark failover, startup, idle load and volumes (run needs-ceph first to compare with Ceph)
+	@scripts/need.sh caddy=caddy nginx=nginx-light h2load=nghttp2-client
 	go test -run '^$$' -bench . -benchtime 1x -v -timeout 120m ./bench/...
 
 SERVERS ?= 5000

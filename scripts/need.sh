@@ -46,6 +46,12 @@ fi
 if [[ " ${missing[*]} " == *" nfs-ganesha-vfs "* && -d /run/systemd/system ]]; then
 	systemctl disable --now nfs-ganesha.service
 fi
+# These packages start servers on the host. The tests run their own.
+for pair in prometheus=prometheus caddy=caddy nginx-light=nginx; do
+	if [[ " ${missing[*]} " == *" ${pair%=*} "* && -d /run/systemd/system ]]; then
+		systemctl disable --now "${pair#*=}.service"
+	fi
+done
 # This package starts an SSH server on the host. The tests run their own on loopback.
 if [[ " ${missing[*]} " == *" openssh-server "* && -d /run/systemd/system ]]; then
 	systemctl disable --now ssh.socket ssh.service

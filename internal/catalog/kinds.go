@@ -20,6 +20,8 @@ const (
 	KindCheckpoint    = "checkpoint"
 	KindNetwork       = "network"
 	KindFloatingIP    = "floating-ip"
+	KindRoute = "route"
+	KindDomain = "domain"
 	KindFirewallRule  = "firewall-rule"
 	KindApp           = "app"
 	KindSecret        = "secret"
@@ -92,6 +94,10 @@ var (
 			in(func(st *State) *Records[*catalogv1.FloatingIP] { return &st.FloatingIPs }, floatingIPLinks)
 	firewall = named[*catalogv1.FirewallRule](KindFirewallRule).
 			in(func(st *State) *Records[*catalogv1.FirewallRule] { return &st.Firewall }, firewallLinks)
+	routes = named[*catalogv1.Route](KindRoute).
+		in(func(st *State) *Records[*catalogv1.Route] { return &st.Routes }, routeLinks)
+	domains = named[*catalogv1.Domain](KindDomain).
+		in(func(st *State) *Records[*catalogv1.Domain] { return &st.Domains }, domainLinks)
 	apps = named[*catalogv1.App](KindApp).
 		claiming(appClaims()).
 		in(func(st *State) *Records[*catalogv1.App] { return &st.Apps }, appLinks).
@@ -212,7 +218,7 @@ var (
 var kinds = []kind{
 	servers, images, volumes, machines, checkpoints, networks, floatingIPs, firewall, apps, secrets, stores,
 	projects, users, groups, credentials, tasks, notifiers, devicePools, backupTargets, backupPolicies, backupJobs,
-	externalShares, clients, tokens, leases, volumeStatus, usage,
+	externalShares, routes, domains, clients, tokens, leases, volumeStatus, usage,
 }
 
 // NamedKinds returns the kinds whose records have a Meta. Users address these records by name.

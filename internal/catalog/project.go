@@ -17,6 +17,7 @@ import (
 // projectKinds lists the kinds whose records belong to a project.
 var projectKinds = []string{
 	KindMachine, KindApp, KindVolume, KindCheckpoint, KindImage, KindSecret, KindNetwork, KindFloatingIP, KindFirewallRule,
+	KindRoute,
 }
 
 // OwnedByProjects reports whether the records of a kind belong to projects.

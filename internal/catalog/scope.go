@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file contains the pure functions that compute a server's scope: the records that are
@@ -19,7 +20,7 @@ import (
 // certificates, the machines with published ports (because every server serves those ports), and
 // the networks for which servers must create bridges. A scope also contains the objects that are
 // stored or run on the server, the records that those objects depend on, and the leases of the
-// other servers involved.
+// other servers involved. A server that serves routes also receives all routes, their targets and their certificates.
 //
 // A remote machine may share a network with a local machine. The server receives only the identity
 // and location of such a remote machine. There may be many of them, and most of their changes are
@@ -81,6 +82,9 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 	}
 	for _, id := range volumeIDs {
 		c.volume(id)
+	}
+	if record.ServesRoutes(st.Servers.Get(serverID)) {
+		c.allRoutes()
 	}
 	return c
 }
@@ -155,6 +159,7 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	for cp := range c.st.CheckpointsOf(id) {
 		c.checkpoint(cp)
 	}
+	c.routesTo(m)
 	for a := range c.st.FloatingIPsOf(id) {
 		c.add(KindFloatingIP, a.GetMeta().GetId())
 		c.add(KindNetwork, a.GetSpec().GetNetworkId()) // the network's member machines are not added
@@ -479,6 +484,7 @@ func (p *followerState) advance(st *State, changes Changes, volumeIDs []string) 
 	now.st = st
 	candidates := []map[Ref]struct{}{changes.Refs}
 	if before.st == nil || changes.All || !slices.Equal(volumeIDs, p.volumeIDs) ||
+		record.ServesRoutes(before.st.Servers.Get(p.serverID)) != record.ServesRoutes(st.Servers.Get(p.serverID)) ||
 		before.changedBy(st, before.structuralChanges(st, changes)) {
 		now = computeScope(st, p.serverID, volumeIDs)
 		now.version = before.version + 1

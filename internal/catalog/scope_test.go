@@ -92,7 +92,7 @@ func TestScopeTracksChanges(t *testing.T) {
 			next, changes := st.Clone(), Changes{Refs: map[Ref]struct{}{}}
 			for range rapid.IntRange(1, 3).Draw(t, "changes") {
 				k := id.Draw(t, "id")
-				r := Ref{rapid.SampledFrom([]string{KindServer, KindImage, KindVolume, KindMachine, KindCheckpoint, KindNetwork, KindFloatingIP, KindFirewallRule, KindVolumeStatus, KindLease}).Draw(t, "kind"), k}
+				r := Ref{rapid.SampledFrom([]string{KindServer, KindImage, KindVolume, KindMachine, KindCheckpoint, KindNetwork, KindFloatingIP, KindFirewallRule, KindVolumeStatus, KindLease, KindRoute, KindDomain, KindSecret}).Draw(t, "kind"), k}
 				if r.Kind == KindServer || r.Kind == KindLease {
 					k = server.Draw(t, "server")
 					r.ID = k
@@ -107,7 +107,8 @@ func TestScopeTracksChanges(t *testing.T) {
 				meta := &argonv1.Meta{Id: k, Name: k, Revision: int64(n + 1)}
 				switch r.Kind {
 				case KindServer:
-					next.Servers.Put(k, &argonv1.Server{Meta: meta, Roles: record.AllRoles(), VoterRole: rapid.SampledFrom([]argonv1.VoterRole{0, argonv1.VoterRole_VOTER_ROLE_VOTER}).Draw(t, "votes")})
+					roles := rapid.SampledFrom([][]argonv1.Role{record.AllRoles(), {record.RoleCompute}}).Draw(t, "roles")
+					next.Servers.Put(k, &argonv1.Server{Meta: meta, Roles: roles, VoterRole: rapid.SampledFrom([]argonv1.VoterRole{0, argonv1.VoterRole_VOTER_ROLE_VOTER}).Draw(t, "votes")})
 				case KindLease:
 					next.Leases.Put(k, &argonv1.Lease{ServerId: k, Revision: int64(n + 1)})
 				case KindImage:
@@ -137,6 +138,9 @@ func TestScopeTracksChanges(t *testing.T) {
 					if in := perhaps.Draw(t, "in"); in != "" {
 						m.Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: in}}
 					}
+					if rapid.Bool().Draw(t, "instance") {
+						m.InstanceOf = &argonv1.InstanceOf{AppId: k} // An instance never changes its app.
+					}
 					m.Run = &catalogv1.MachineRun{Resume: &argonv1.Resume{CheckpointId: perhaps.Draw(t, "from")}}
 					next.Machines.Put(k, m)
 				case KindNetwork:
@@ -148,6 +152,17 @@ func TestScopeTracksChanges(t *testing.T) {
 						Meta: meta, Spec: &argonv1.FloatingIPSpec{NetworkId: id.Draw(t, "outside"), To: &argonv1.FloatingIPTarget{MachineId: id.Draw(t, "target")}},
 						PendingReleases: []*catalogv1.FloatingIPRelease{{ServerId: server.Draw(t, "releasing")}},
 					})
+				case KindRoute:
+					spec := &argonv1.RouteSpec{Host: id.Draw(t, "host"), Machine: perhaps.Draw(t, "machine")}
+					if spec.Machine == "" {
+						spec.App = id.Draw(t, "app")
+					}
+					next.Routes.Put(k, &catalogv1.Route{Meta: meta, Spec: spec})
+				case KindDomain:
+					next.Domains.Put(k, &catalogv1.Domain{Meta: meta})
+				case KindSecret:
+					meta.Name, meta.Project = record.RouteCertificateSecret(k), record.InternalProject
+					next.Secrets.Put(k, &catalogv1.Secret{Meta: meta})
 				case KindFirewallRule:
 					next.Firewall.Put(k, &catalogv1.FirewallRule{Meta: meta, Spec: &argonv1.FirewallRuleSpec{NetworkId: id.Draw(t, "for")}})
 				case KindCheckpoint:
@@ -369,6 +384,27 @@ func TestBusNeedsApps(t *testing.T) {
 		}
 		if has := near.changedBy(next, Changes{Refs: map[Ref]struct{}{{KindApp, "new"}: {}}}); has != want {
 			t.Errorf("%s receives a new app: %v", server, has)
+		}
+	}
+}
+
+// Only a server that serves routes gets their certificates. Any other gets the routes to its own workloads.
+func TestRouteScope(t *testing.T) {
+	st := NewState()
+	st.Servers.Put("public", &argonv1.Server{Roles: record.AllRoles()})
+	st.Servers.Put("relay", &argonv1.Server{Roles: []argonv1.Role{record.RoleCompute}})
+	st.Machines.Put("m", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "m"}, InstanceOf: &argonv1.InstanceOf{AppId: "app"}, Assignment: &catalogv1.Assignment{ServerId: "relay"},
+	})
+	st.Routes.Put("r", &catalogv1.Route{Meta: &argonv1.Meta{Id: "r"}, Spec: &argonv1.RouteSpec{Host: "h", App: "app"}})
+	st.Secrets.Put("key", &catalogv1.Secret{Meta: &argonv1.Meta{Id: "key", Name: record.RouteCertificateSecret("h"), Project: record.InternalProject}})
+	for server, want := range map[string][3]bool{"public": {true, true, true}, "relay": {true, true, false}, "other": {}} {
+		var got [3]bool
+		for i, ref := range []Ref{{KindRoute, "r"}, {KindMachine, "m"}, {KindSecret, "key"}} {
+			_, got[i] = computeScope(st, server, nil).refs[ref]
+		}
+		if got != want {
+			t.Errorf("server %s gets the route, the instance and the key: %v, want %v", server, got, want)
 		}
 	}
 }

@@ -29,6 +29,8 @@ type State struct {
 	Networks     Records[*catalogv1.Network]
 	FloatingIPs  Records[*catalogv1.FloatingIP]
 	Firewall     Records[*catalogv1.FirewallRule]
+	Routes Records[*catalogv1.Route]
+	Domains Records[*catalogv1.Domain]
 	Apps         Records[*catalogv1.App]
 	Secrets      Records[*catalogv1.Secret]
 	Stores       Records[*catalogv1.Store]

@@ -38,6 +38,8 @@ var baseDocuments = map[string][]string{
 		`spec: {image: debian, stopped: true, startOrder: 1}`,
 	},
 	"external-share": {`spec: {nfs: "nas:/media"}`, `spec: {smb: //nas/media, username: me}`, `spec: {hostPath: /srv, servers: [s1]}`},
+	"route": {`spec: {host: example.com, machine: target, port: 80}`},
+	"domain": {`spec: {}`},
 	"device-pool": {
 		`spec: {pciIds: ["10de:2204"]}`,
 		`spec: {usbIds: ["0529:0001"]}`,
@@ -202,6 +204,20 @@ var fieldSamples = map[protoreflect.FullName][]string{
 	// TestHostPath covers these fields, which exclude a share's name.
 	"ShareMount.external": nil,
 	"ShareMount.sub_path": nil,
+	"RouteSpec.host": {`"*.example.com"`},
+	"RouteSpec.path_prefix": {`/`, `/Api//v1/`},
+	"RouteSpec.machine": {`target`},
+	"RouteSpec.allowed_sources": {`[192.0.2.7, "2001:DB8::/32"]`},
+	"RouteSpec.app": nil, // TestRoutes in test/e2e applies it.
+	"DomainSpec.projects": {`[default]`},
+	// These fields need an encryption key. TestRouteCertificates in test/e2e applies them.
+	"DomainSpec.certificate_pem": nil,
+	"DomainSpec.key_pem": nil,
+	"DomainSpec.key_secret": nil,
+	"DomainSpec.dns_provider": nil,
+	"DomainSpec.dns_credentials": nil,
+	"DomainSpec.dns_credentials_secret": nil,
+	"DomainSpec.dns_resolvers": nil,
 	// These fields need an S3 or SFTP server.
 	"BackupTargetSpec.endpoint":    nil,
 	"BackupTargetSpec.region":      nil,

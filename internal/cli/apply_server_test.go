@@ -177,7 +177,7 @@ func (s *apiServer) reset(keep *catalog.State) {
 	for {
 		st, txn := s.state(), s.parts.Store.Txn()
 		n := deleteNew(txn, &st.FloatingIPs, &keep.FloatingIPs) + deleteNew(txn, &st.Firewall, &keep.Firewall) + deleteNew(txn, &st.DevicePools, &keep.DevicePools) +
-			deleteNew(txn, &st.ExternalShares, &keep.ExternalShares) +
+			deleteNew(txn, &st.ExternalShares, &keep.ExternalShares) + deleteNew(txn, &st.Routes, &keep.Routes) + deleteNew(txn, &st.Domains, &keep.Domains) +
 			deleteNew(txn, &st.BackupPolicies, &keep.BackupPolicies) + deleteNew(txn, &st.BackupTargets, &keep.BackupTargets) +
 			deleteNew(txn, &st.Notifiers, &keep.Notifiers) + deleteNew(txn, &st.Apps, &keep.Apps) + deleteNew(txn, &st.Machines, &keep.Machines) +
 			deleteNew(txn, &st.Volumes, &keep.Volumes) + deleteNew(txn, &st.Networks, &keep.Networks) + deleteNew(txn, &st.Users, &keep.Users) + deleteNew(txn, &st.Groups, &keep.Groups)

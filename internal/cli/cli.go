@@ -46,6 +46,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/project"
 	"github.com/argon-cluster/argon/internal/cli/registry"
+	"github.com/argon-cluster/argon/internal/cli/route"
 	"github.com/argon-cluster/argon/internal/cli/secret"
 	"github.com/argon-cluster/argon/internal/cli/server"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -123,7 +124,8 @@ several), or to a remote cluster after "argon login".`,
 		app.NewCommand(sess), cp.NewCommand(sess), bus.NewCommand(sess), secret.NewCommand(sess, app.AwaitUpdates),
 		apply.NewCommand(sess), apply.NewDiffCommand(sess), apply.NewDeleteCommand(sess), apply.NewGetCommand(sess),
 		apply.NewEditCommand(sess), apply.NewExplainCommand(sess), apply.NewWaitCommand(sess),
-		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess))
+		network.NewCommand(sess), floatingip.NewCommand(sess), firewall.NewCommand(sess),
+		route.NewCommand(sess), route.NewDomainCommand(sess))
 	addGroup(root, "Cluster", cluster.NewStatusCommand(sess), top.NewCommand(sess), events.NewCommand(sess),
 		task.NewCommand(sess), events.NewLogsCommand(sess), notifier.NewCommand(sess), support.NewCommand(sess),
 		server.NewCommand(sess), disk.NewCommand(sess), devicepool.NewCommand(sess), store.NewCommand(sess),
@@ -135,7 +137,7 @@ several), or to a remote cluster after "argon login".`,
 		project.NewCommand(sess), user.NewCommand(sess), user.NewGroupCommand(sess), user.NewRoleCommand(sess),
 		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
-	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(),
+	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewProxyCommand(sess),
 		helper.NewShimCommand(sess), helper.NewSetupCommand(sess), helper.NewFileToolCommand(sess))
 	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess),
 		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))

@@ -566,6 +566,9 @@ func (m *Member) PeerTLS() *tls.Config {
 	return m.creds.PeerTLS()
 }
 
+// Bundle returns the current credentials of a server that has joined a cluster.
+func (m *Member) Bundle() *pki.Bundle { return m.credentials().Bundle() }
+
 func (m *Member) etcdConfig(id *identity.Server) etcd.Config {
 	c := etcd.Config{
 		Dir: m.dir, Data: m.dir.CatalogData(), ClusterID: id.ClusterID, ServerID: id.ServerID,

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/cephclient"
 	"github.com/argon-cluster/argon/internal/agent/fence"
+	"github.com/argon-cluster/argon/internal/agent/frontend"
 	"github.com/argon-cluster/argon/internal/agent/guestfiles"
 	"github.com/argon-cluster/argon/internal/agent/imagestore"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -103,6 +104,7 @@ type components struct {
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
+	proxy *frontend.Proxy
 	// guestPorts holds the local addresses behind the published ports.
 	guestPorts *publish.Guests
 	// transport transfers guest state to other servers.
@@ -175,7 +177,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	}
 	m.replicas = m.disks.Replicas()
 	m.guestPorts = publish.NewGuests(id)
-	m.ports = s.newPorts(m)
+	m.ports, m.proxy = s.newPorts(m), s.newProxy(m)
 	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	usage := s.newMeter(m, served)
@@ -257,7 +259,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Spoofing{
 		ServerID: id, State: m.view.State, Read: m.networks.SpoofedPackets,
-	}, metrics.Parts{
+	}, metrics.Routes{State: m.view.State, Read: m.proxy.Stats}, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
 		Load: m.agent.Load, Events: m.events.Len, Fencing: m.fence.Stats,
 	})
@@ -320,7 +322,7 @@ func (s *server) newReporter(m *components) *serverstatus.Reporter {
 			observed := &argonv1.Server{
 				Capacity: capacity, Used: used, Version: s.Version(),
 				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.NoOutboundReason,
-				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(),
+				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(), Proxy: m.proxy.Report(),
 				Bridges: m.networks.Bridges(),
 				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
 				HostAddresses: agentnetwork.HostAddresses(s.Log), Inventory: m.devices.Inventory(),
@@ -342,7 +344,8 @@ func (s *server) newReporter(m *components) *serverstatus.Reporter {
 			}
 			return observed, errors.Join(err, busyErr)
 		},
-		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), Peers: m.peers.API, Log: s.Log,
+		PortsChanged: m.closed.Changed(), SpaceChanged: s.ballast.Changed(), ProxyChanged: m.proxy.Changed(),
+		Peers: m.peers.API, Log: s.Log,
 	}
 }
 
@@ -444,7 +447,7 @@ func (s *server) resourceEnv(m *components) *resource.Env {
 		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,
 
-		Imports: &peerlimit.Counter{},
+		Imports: &peerlimit.Counter{}, AccessLog: m.proxy.AccessLog,
 		HostResources: backend.Host{
 			Agent: m.agent, Dirs: s.paths.guestDirs(), Mounts: m.mounts, VolumeSockets: m.volumes.Sockets,
 		}.Resources,

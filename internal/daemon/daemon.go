@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/fence"
 	"github.com/argon-cluster/argon/internal/agent/frontend"
 	"github.com/argon-cluster/argon/internal/agent/metrics"
@@ -82,8 +81,8 @@ type Options struct {
 	// stored.
 	users   confine.Users
 	fdStore storage.FDStore
-	// services runs Ceph's daemons. It is nil if this server cannot run them.
-	services cephnode.Supervisor
+	// services runs Ceph's daemons and the proxy. It is nil if this server cannot run them.
+	services proc.ServiceRunner
 	// blockCeph is cephnode.Reconciler.BlockPorts.
 	blockCeph func(bool, []netip.Addr) error
 	// The runner field runs the processes of app instances. The guests field gives access to the

@@ -180,7 +180,7 @@ func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.P
 			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
 			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
 			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // Other servers may use the defaults.
-			etcd.AppPeerPort, etcd.AppPort, bus.Port,
+			etcd.AppPeerPort, etcd.AppPort, bus.Port, layout.RelayPort,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/controller/backupjob"
 	"github.com/argon-cluster/argon/internal/controller/cephstore"
+	"github.com/argon-cluster/argon/internal/controller/certificates"
 	"github.com/argon-cluster/argon/internal/controller/keyrotation"
 	"github.com/argon-cluster/argon/internal/controller/notify"
 	"github.com/argon-cluster/argon/internal/controller/subvolumes"
@@ -225,7 +226,7 @@ func (s *server) leaderLoops(m *components, guard *quarantine.Guard) map[string]
 		"CA rotation":     withView(s.member.Issuer.RunCARotation),
 		"discovery":       withView(s.member.Discovery.IntroduceToLostServers),
 		"console IP":      webconsole.IPLeader{Store: m.store, View: m.view, Now: time.Now, Log: s.Log}.Run,
-		"certificate":     (&webconsole.CertificateLeader{Vault: m.consoleVault(), Log: s.Log}).Run,
+		"certificate":     certificates.Leader{Vault: m.vault(), Log: s.Log}.Run,
 		"key rotation":    (&keyrotation.Rotator{Store: m.store, View: m.view, Keys: m.secrets.Keys(), Log: s.Log}).Run,
 		"task":            taskloop.Leader{Store: m.store, View: m.view, Guard: guard, Now: time.Now, Log: s.Log}.Run,
 		"volume recovery": volumerecovery.Leader{Env: s.Env()}.Run,

@@ -397,6 +397,11 @@ func (l *listener) track(ctx context.Context, to Publication) (_ context.Context
 	}
 }
 
+// Dial connects to a guest's port on a server. It does not need Run.
+func (p *Ports) Dial(ctx context.Context, serverID string, t Target) (net.Conn, error) {
+	return p.dial(ctx, Publication{ServerID: serverID, Target: t}, nil)
+}
+
 // dial connects to the guest, locally or through a tunnel.
 func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)

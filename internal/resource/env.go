@@ -96,6 +96,8 @@ type Env struct {
 	AddressInUse func(context.Context, netip.Addr) bool
 	// SpoofedPackets returns this host's anti-spoofing counters by tap device. The field may be nil.
 	SpoofedPackets func() (map[string]uint64, error)
+	// AccessLog returns the last entries that this server has in a route's access log, oldest first.
+	AccessLog func(ctx context.Context, routeID string, lines int) ([]*argonv1.RouteRequest, error)
 	// HostResources lists the resources that this server holds for workloads and volumes.
 	HostResources func(context.Context) ([]*peerv1.HostResource, error)
 	// Route returns the source address and the device that this host uses to reach an address.

@@ -78,7 +78,7 @@ func TestConfinedServerProcedures(t *testing.T) {
 	w := confinedFixture(t)
 	api := New(w.local, w.env.Log)
 	allowed := []string{"Admit", "RenewCertificate", "Status", "ListServers", "GetServer", "ListResources", "GetResource"}
-	denied := []string{"FetchSecretKey", "CheckXenBoot", "GetNicCounters", "GetHostResources", "ListReplicas", "RekeyDisk"}
+	denied := []string{"FetchSecretKey", "CheckXenBoot", "GetNicCounters", "GetHostResources", "ReadAccessLog", "ListReplicas", "RekeyDisk"}
 	all := procedures()
 	all[metricsPath] = ""
 	for procedure := range all {

@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/logins"
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
+	"github.com/argon-cluster/argon/internal/resource/routes"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/servers"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -39,6 +40,7 @@ type (
 	networkService = networks.Service
 	appService     = apps.Service
 	imageService   = images.Service
+	routeService = routes.Service
 	secretService  = secrets.Service
 	usageService   = usage.Service
 	diskKeyService = diskkeys.Service
@@ -278,10 +280,16 @@ func (h authHandler) Logout(ctx context.Context, req *argonv1.LogoutRequest) (*a
 	return res, err
 }
 
+type networkHandler struct {
+	networkService
+	routeService
+}
+
 type peerHandler struct {
 	appService
 	imageService
 	networkService
+	routeService
 	secretService
 	usageService
 	diskKeyService

@@ -88,6 +88,32 @@ var kindSamples = map[string]kindSample{
 			`{"networkId": "lan", "ips": ["192.0.2.5"]}`: "a target machine is required",
 		},
 	},
+	"route": {
+		first:  `{"host": "a.example.com", "machine": "web", "port": 80}`,
+		second: `{"host": "*.example.com", "pathPrefix": "/api", "machine": "web", "port": 81, "allowedSources": ["::1/128"]}`,
+		other:  `{"host": "a.example.com", "pathPrefix": "/b", "machine": "web", "port": 80}`,
+		invalid: map[string]string{
+			`{"host": "a.com", "port": 1}`:                                                 "one of app, machine",
+			`{"host": "a.com", "machine": "web"}`:                                          "port",
+			`{"host": "a.com", "app": "none", "port": 1}`:                                  `app "none" does not exist`,
+			`{"host": "192.0.2.1", "machine": "web", "port": 1}`:                           "invalid host",
+			`{"host": "*.argon.internal", "machine": "web", "port": 1}`:                    "invalid host",
+			`{"host": "a.com", "machine": "web", "port": 1, "pathPrefix": "a"}`:            "path_prefix",
+			`{"host": "a.com", "machine": "web", "port": 1, "allowedSources": ["::1/64"]}`: "invalid allowed source",
+		},
+	},
+	"domain": {
+		first:  `{"projects": ["shop"]}`,
+		second: `{"clusterCa": true}`,
+		invalid: map[string]string{
+			`{"clusterCa": true, "dnsProvider": "duckdns"}`:                 "only one of",
+			`{"dnsProvider": "other"}`:                                      "dns_provider",
+			`{"dnsProvider": "duckdns", "dnsCredentials": "{\"token\":1}"}`: "with the strings api_token",
+			`{"dnsResolvers": ["192.0.2.1"]}`:                               "need a DNS provider",
+			`{"certificatePem": "text"}`:                                    "invalid certificate or key",
+			`{"keyPem": "text"}`:                                            "needs a certificate",
+		},
+	},
 	"notifier": {
 		first:   `{"smtpServer": "mail:25", "from": "a@b", "to": ["c@d"], "delay": "30s"}`,
 		second:  `{"smtpServer": "mail:587", "from": "a@b", "to": ["e@f"], "delay": "0s"}`,

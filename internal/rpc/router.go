@@ -22,7 +22,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/kinds"
 	"github.com/argon-cluster/argon/internal/resource/logins"
 	"github.com/argon-cluster/argon/internal/resource/machines"
-	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/servers"
@@ -110,12 +109,13 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		machines.Service{Env: env, Freezer: a.freezer},
 	}, with))
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(usage.Service{Env: env}, with))
-	mux.Handle(argonv1connect.NewNetworkServiceHandler(networks.Service{Env: env}, with))
+	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{networkService{Env: env}, routeService{Env: env}}, with))
 	mux.Handle(argonv1connect.NewNotifierServiceHandler(notifiers.Service{Env: env}, with))
 	mux.Handle(peerv1connect.NewPeerServiceHandler(peerHandler{
 		appService{Env: env},
 		imageService{Env: env},
 		networkService{Env: env},
+		routeService{Env: env},
 		secretService{Env: env},
 		usageService{Env: env},
 		diskKeyService{Env: env},

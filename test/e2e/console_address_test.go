@@ -124,7 +124,7 @@ func TestConsoleCertificate(t *testing.T) {
 	p := startPebble(c, outside, other)
 	p.resolveTo(ip)
 	set("--acme-directory", "https://"+outside+":14000/dir", "--acme-ca", other.ca, "--acme-email", "ops@example.com", "--acme-http-port", "81")
-	awaitConsoleWarning(c, "HTTP-01") // Pebble connects to port 80.
+	awaitConsoleWarning(c, "acme-challenge") // Pebble connects to port 80.
 	set("--acme-http-port", "80")
 	first := awaitCertificate(c, ip, consoleName, p.rootPEM)
 	refusesSettings(c, "managed by ACME", "--console-cert", upload.cert, "--console-key", upload.key)
@@ -191,7 +191,7 @@ func writeCertificate(t *testing.T, hosts ...string) certificateFiles {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := ca.IssueConsole(hosts, issued)
+	pair, err := ca.IssueWeb(hosts, issued)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,19 +210,20 @@ type pebble struct {
 	rootPEM string
 }
 
-// startPebble starts a CA whose certificates are valid for 30 seconds.
-func startPebble(c *harness.Cluster, address string, https certificateFiles) pebble {
+// startPebble starts a CA whose certificates are valid for 30 seconds. It asks the DNS server at the given address, or else
+// its own.
+func startPebble(c *harness.Cluster, address string, https certificateFiles, dnsServer ...string) pebble {
 	path := filepath.Join(c.T.TempDir(), "pebble.json")
 	config, err := json.Marshal(map[string]any{"pebble": map[string]any{
 		"listenAddress": address + ":14000", "managementListenAddress": address + ":15000",
-		"certificate": https.cert, "privateKey": https.key, "httpPort": 80, "certificateValidityPeriod": 30,
+		"certificate": https.cert, "privateKey": https.key, "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": 30,
 	}})
 	if err := errors.Join(err, os.WriteFile(path, config, 0o600)); err != nil {
 		c.T.Fatal(err)
 	}
 	for _, args := range [][]string{
 		{"pebble-challtestsrv", "-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="},
-		{"pebble", "-config", path, "-dnsserver", "127.0.0.1:8053"},
+		{"pebble", "-config", path, "-dnsserver", append(dnsServer, "127.0.0.1:8053")[0]},
 	} {
 		cmd := exec.CommandContext(c.T.Context(), args[0], args[1:]...)
 		cmd.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1")

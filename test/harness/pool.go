@@ -156,6 +156,8 @@ func removeAll(ctx context.Context, s *devcluster.Server) error {
 		noun  string
 		flags []string
 	}{
+		{"route", nil},
+		{"domain", nil},
 		{"floating-ip", nil},
 		{"firewall", nil},
 		{"app", []string{"--force", "--yes"}},

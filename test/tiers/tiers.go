@@ -66,6 +66,8 @@ var Long = []string{
 	"TestUsageHistory", "TestNotifications",
 	// These tests take the console through several failovers and certificate renewals.
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
+	// Routes with Pebble, with Prometheus, and on four servers.
+	"TestRouteCertificates", "TestPrometheusApp", "TestRouteFaults",
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.

@@ -141,6 +141,7 @@ func (Balance) EnumDescriptor() ([]byte, []int) {
 type CertificateSource int32
 
 const (
+	// The cluster CA.
 	CertificateSource_CERTIFICATE_SOURCE_UNSPECIFIED CertificateSource = 0
 	CertificateSource_CERTIFICATE_SOURCE_UPLOADED    CertificateSource = 1
 	CertificateSource_CERTIFICATE_SOURCE_ACME        CertificateSource = 2
@@ -243,6 +244,8 @@ type Cluster struct {
 	// Unset if OpenID Connect is disabled.
 	IdentityProvider *IdentityProvider `protobuf:"bytes,71,opt,name=identity_provider,json=identityProvider,proto3" json:"identity_provider,omitempty"`
 	Console          *ConsoleStatus    `protobuf:"bytes,72,opt,name=console,proto3" json:"console,omitempty"`
+	// The thumbprint of the ACME account's public key, with which servers answer challenges (RFC 8555, section 8.1).
+	AcmeThumbprint string `protobuf:"bytes,92,opt,name=acme_thumbprint,json=acmeThumbprint,proto3" json:"acme_thumbprint,omitempty"`
 	// The records and loops on which the leader has recently failed because of a bug. At most 100.
 	Faults []*Fault `protobuf:"bytes,80,rep,name=faults,proto3" json:"faults,omitempty"`
 	// The schema version that some records may still have, while the leader migrates them. Otherwise 0.
@@ -440,6 +443,13 @@ func (x *Cluster) GetConsole() *ConsoleStatus {
 		return x.Console
 	}
 	return nil
+}
+
+func (x *Cluster) GetAcmeThumbprint() string {
+	if x != nil {
+		return x.AcmeThumbprint
+	}
+	return ""
 }
 
 func (x *Cluster) GetFaults() []*Fault {
@@ -855,14 +865,14 @@ type Settings struct {
 	// A floating IP for the web console and the API, in a subnet of the servers that have the vote
 	// role.
 	ConsoleIp string `protobuf:"bytes,73,opt,name=console_ip,json=consoleIp,proto3" json:"console_ip,omitempty"`
-	// The directory URL of the ACME CA (RFC 8555) that issues the certificate for console_name. Empty
-	// disables ACME.
+	// The directory URL of the ACME CA (RFC 8555) that issues the certificates for routes and for
+	// console_name. Empty disables ACME.
 	AcmeDirectory string `protobuf:"bytes,74,opt,name=acme_directory,json=acmeDirectory,proto3" json:"acme_directory,omitempty"`
 	// The contact address of the ACME account.
 	AcmeEmail string `protobuf:"bytes,75,opt,name=acme_email,json=acmeEmail,proto3" json:"acme_email,omitempty"`
 	// The CA certificates that verify a private ACME server. If empty, the system roots are used.
 	AcmeCaPem string `protobuf:"bytes,76,opt,name=acme_ca_pem,json=acmeCaPem,proto3" json:"acme_ca_pem,omitempty"`
-	// The port on which HTTP-01 challenges are answered. 0 means 80.
+	// The port on which HTTP-01 challenges for console_name are answered. 0 means 80.
 	AcmeHttpPort uint32 `protobuf:"varint,77,opt,name=acme_http_port,json=acmeHttpPort,proto3" json:"acme_http_port,omitempty"`
 	// The disk images that can be imported by a name such as "debian:13". Empty means Argon's own list.
 	CloudImages   []*CloudImage `protobuf:"bytes,79,rep,name=cloud_images,json=cloudImages,proto3" json:"cloud_images,omitempty"`
@@ -1586,7 +1596,7 @@ var File_argon_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb7\t\n" +
+	"\x16argon/v1/cluster.proto\x12\bargon.v1\x1a\x16argon/v1/machine.proto\x1a\x15argon/v1/secret.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe0\t\n" +
 	"\aCluster\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
@@ -1613,6 +1623,7 @@ const file_argon_v1_cluster_proto_rawDesc = "" +
 	"\tha_paused\x18= \x01(\v2\x1a.google.protobuf.TimestampR\bhaPaused\x12G\n" +
 	"\x11identity_provider\x18G \x01(\v2\x1a.argon.v1.IdentityProviderR\x10identityProvider\x121\n" +
 	"\aconsole\x18H \x01(\v2\x17.argon.v1.ConsoleStatusR\aconsole\x12'\n" +
+	"\x0facme_thumbprint\x18\\ \x01(\tR\x0eacmeThumbprint\x12'\n" +
 	"\x06faults\x18P \x03(\v2\x0f.argon.v1.FaultR\x06faults\x12%\n" +
 	"\x0emigrating_from\x18[ \x01(\rR\rmigratingFrom\"\x8f\x01\n" +
 	"\x05Fault\x12\x12\n" +

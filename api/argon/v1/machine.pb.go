@@ -3020,7 +3020,10 @@ type Container struct {
 	MemoryReservationBytes uint64 `protobuf:"varint,77,opt,name=memory_reservation_bytes,json=memoryReservationBytes,proto3" json:"memory_reservation_bytes,omitempty"`
 	// Use the server's network interfaces instead of NICs. The app then has no networks, published ports or DNS name, and
 	// reaches the cluster services only through their sockets in /run/argon.
-	HostNetwork   bool `protobuf:"varint,78,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	HostNetwork bool `protobuf:"varint,78,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	// Let the instances connect to the API and the metrics of every server, through an HTTP proxy at 127.0.0.1:17440. They
+	// still need a token or a client certificate.
+	ApiAccess     bool `protobuf:"varint,79,opt,name=api_access,json=apiAccess,proto3" json:"api_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3317,6 +3320,13 @@ func (x *Container) GetMemoryReservationBytes() uint64 {
 func (x *Container) GetHostNetwork() bool {
 	if x != nil {
 		return x.HostNetwork
+	}
+	return false
+}
+
+func (x *Container) GetApiAccess() bool {
+	if x != nil {
+		return x.ApiAccess
 	}
 	return false
 }
@@ -5502,7 +5512,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xbe\r\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xe3\r\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5554,7 +5564,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x18memory_reservation_bytes\x18M \x01(\x04B\r\xbaH\n" +
 	"\xd8\x01\x012\x05(\x80\x80\x80\x02R\x16memoryReservationBytes\x12'\n" +
 	"\fhost_network\x18N \x01(\bB\x04\xe0\xb5\x18\n" +
-	"R\vhostNetwork\x1a:\n" +
+	"R\vhostNetwork\x12#\n" +
+	"\n" +
+	"api_access\x18O \x01(\bB\x04\xe0\xb5\x18\vR\tapiAccess\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +

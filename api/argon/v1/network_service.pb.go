@@ -9,6 +9,7 @@
 package argonv1
 
 import (
+	_ "buf.build/gen/go/bufbuild/protovalidate/protocolbuffers/go/buf/validate"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -22,6 +23,113 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+type ReadRouteLogRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The number of entries. 0 means 100.
+	Lines         uint32 `protobuf:"varint,2,opt,name=lines,proto3" json:"lines,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadRouteLogRequest) Reset() {
+	*x = ReadRouteLogRequest{}
+	mi := &file_argon_v1_network_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadRouteLogRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadRouteLogRequest) ProtoMessage() {}
+
+func (x *ReadRouteLogRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_network_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadRouteLogRequest.ProtoReflect.Descriptor instead.
+func (*ReadRouteLogRequest) Descriptor() ([]byte, []int) {
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ReadRouteLogRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReadRouteLogRequest) GetLines() uint32 {
+	if x != nil {
+		return x.Lines
+	}
+	return 0
+}
+
+type ReadRouteLogResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest entry comes first.
+	Requests []*RouteRequest `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
+	// The names of the servers whose entries are missing, because they did not answer.
+	UnreachableServers []string `protobuf:"bytes,2,rep,name=unreachable_servers,json=unreachableServers,proto3" json:"unreachable_servers,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *ReadRouteLogResponse) Reset() {
+	*x = ReadRouteLogResponse{}
+	mi := &file_argon_v1_network_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadRouteLogResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadRouteLogResponse) ProtoMessage() {}
+
+func (x *ReadRouteLogResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_network_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadRouteLogResponse.ProtoReflect.Descriptor instead.
+func (*ReadRouteLogResponse) Descriptor() ([]byte, []int) {
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ReadRouteLogResponse) GetRequests() []*RouteRequest {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+func (x *ReadRouteLogResponse) GetUnreachableServers() []string {
+	if x != nil {
+		return x.UnreachableServers
+	}
+	return nil
+}
 
 type TraceNetworkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -38,7 +146,7 @@ type TraceNetworkRequest struct {
 
 func (x *TraceNetworkRequest) Reset() {
 	*x = TraceNetworkRequest{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[0]
+	mi := &file_argon_v1_network_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -50,7 +158,7 @@ func (x *TraceNetworkRequest) String() string {
 func (*TraceNetworkRequest) ProtoMessage() {}
 
 func (x *TraceNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[0]
+	mi := &file_argon_v1_network_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -63,7 +171,7 @@ func (x *TraceNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceNetworkRequest.ProtoReflect.Descriptor instead.
 func (*TraceNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{0}
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *TraceNetworkRequest) GetFrom() string {
@@ -108,7 +216,7 @@ type TraceNetworkResponse struct {
 
 func (x *TraceNetworkResponse) Reset() {
 	*x = TraceNetworkResponse{}
-	mi := &file_argon_v1_network_service_proto_msgTypes[1]
+	mi := &file_argon_v1_network_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -120,7 +228,7 @@ func (x *TraceNetworkResponse) String() string {
 func (*TraceNetworkResponse) ProtoMessage() {}
 
 func (x *TraceNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_network_service_proto_msgTypes[1]
+	mi := &file_argon_v1_network_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -133,7 +241,7 @@ func (x *TraceNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceNetworkResponse.ProtoReflect.Descriptor instead.
 func (*TraceNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{1}
+	return file_argon_v1_network_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TraceNetworkResponse) GetHops() []string {
@@ -161,7 +269,13 @@ var File_argon_v1_network_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\"_\n" +
+	"\x1eargon/v1/network_service.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/route.proto\x1a\x1bbuf/validate/validate.proto\"I\n" +
+	"\x13ReadRouteLogRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
+	"\x05lines\x18\x02 \x01(\rB\b\xbaH\x05*\x03\x18\xe8\aR\x05lines\"{\n" +
+	"\x14ReadRouteLogResponse\x122\n" +
+	"\brequests\x18\x01 \x03(\v2\x16.argon.v1.RouteRequestR\brequests\x12/\n" +
+	"\x13unreachable_servers\x18\x02 \x03(\tR\x12unreachableServers\"_\n" +
 	"\x13TraceNetworkRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x12\n" +
@@ -171,10 +285,12 @@ const file_argon_v1_network_service_proto_rawDesc = "" +
 	"\x04hops\x18\x01 \x03(\tR\x04hops\x12\x1f\n" +
 	"\vdrop_reason\x18\x02 \x01(\tR\n" +
 	"dropReason\x12$\n" +
-	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2v\n" +
+	"\x05hints\x18\x03 \x03(\v2\x0e.argon.v1.HintR\x05hints2\xda\x01\n" +
 	"\x0eNetworkService\x12d\n" +
 	"\fTraceNetwork\x12\x1d.argon.v1.TraceNetworkRequest\x1a\x1e.argon.v1.TraceNetworkResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\anetwork\x10\x01\x18\x018\x01@\x01B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\anetwork\x10\x01\x18\x018\x01@\x01\x12b\n" +
+	"\fReadRouteLog\x12\x1d.argon.v1.ReadRouteLogRequest\x1a\x1e.argon.v1.ReadRouteLogResponse\"\x13\x8a\xb5\x18\x0f\n" +
+	"\x05route\x10\x02\x18\x018\x01@\x02B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_network_service_proto_rawDescOnce sync.Once
@@ -188,21 +304,27 @@ func file_argon_v1_network_service_proto_rawDescGZIP() []byte {
 	return file_argon_v1_network_service_proto_rawDescData
 }
 
-var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_argon_v1_network_service_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_argon_v1_network_service_proto_goTypes = []any{
-	(*TraceNetworkRequest)(nil),  // 0: argon.v1.TraceNetworkRequest
-	(*TraceNetworkResponse)(nil), // 1: argon.v1.TraceNetworkResponse
-	(*Hint)(nil),                 // 2: argon.v1.Hint
+	(*ReadRouteLogRequest)(nil),  // 0: argon.v1.ReadRouteLogRequest
+	(*ReadRouteLogResponse)(nil), // 1: argon.v1.ReadRouteLogResponse
+	(*TraceNetworkRequest)(nil),  // 2: argon.v1.TraceNetworkRequest
+	(*TraceNetworkResponse)(nil), // 3: argon.v1.TraceNetworkResponse
+	(*RouteRequest)(nil),         // 4: argon.v1.RouteRequest
+	(*Hint)(nil),                 // 5: argon.v1.Hint
 }
 var file_argon_v1_network_service_proto_depIdxs = []int32{
-	2, // 0: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
-	0, // 1: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
-	1, // 2: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
-	2, // [2:3] is the sub-list for method output_type
-	1, // [1:2] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	4, // 0: argon.v1.ReadRouteLogResponse.requests:type_name -> argon.v1.RouteRequest
+	5, // 1: argon.v1.TraceNetworkResponse.hints:type_name -> argon.v1.Hint
+	2, // 2: argon.v1.NetworkService.TraceNetwork:input_type -> argon.v1.TraceNetworkRequest
+	0, // 3: argon.v1.NetworkService.ReadRouteLog:input_type -> argon.v1.ReadRouteLogRequest
+	3, // 4: argon.v1.NetworkService.TraceNetwork:output_type -> argon.v1.TraceNetworkResponse
+	1, // 5: argon.v1.NetworkService.ReadRouteLog:output_type -> argon.v1.ReadRouteLogResponse
+	4, // [4:6] is the sub-list for method output_type
+	2, // [2:4] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_network_service_proto_init() }
@@ -212,13 +334,14 @@ func file_argon_v1_network_service_proto_init() {
 	}
 	file_argon_v1_error_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_route_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_network_service_proto_rawDesc), len(file_argon_v1_network_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

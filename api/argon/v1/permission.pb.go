@@ -369,6 +369,8 @@ const (
 	// Apps that use the server's network interfaces. They can listen on any free port, reach the server's loopback
 	// addresses, and bypass the firewall.
 	HostAccess_HOST_ACCESS_HOST_NETWORK HostAccess = 10
+	// Apps that can connect to the API port of the servers.
+	HostAccess_HOST_ACCESS_API HostAccess = 11
 )
 
 // Enum value maps for HostAccess.
@@ -385,6 +387,7 @@ var (
 		8:  "HOST_ACCESS_SPOOFING",
 		9:  "HOST_ACCESS_NESTED_VIRTUALIZATION",
 		10: "HOST_ACCESS_HOST_NETWORK",
+		11: "HOST_ACCESS_API",
 	}
 	HostAccess_value = map[string]int32{
 		"HOST_ACCESS_UNSPECIFIED":           0,
@@ -398,6 +401,7 @@ var (
 		"HOST_ACCESS_SPOOFING":              8,
 		"HOST_ACCESS_NESTED_VIRTUALIZATION": 9,
 		"HOST_ACCESS_HOST_NETWORK":          10,
+		"HOST_ACCESS_API":                   11,
 	}
 )
 
@@ -648,7 +652,7 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x12ACCESS_ROLE_VIEWER\x10\x01\x12\x18\n" +
 	"\x14ACCESS_ROLE_OPERATOR\x10\x02\x12\x16\n" +
 	"\x12ACCESS_ROLE_EDITOR\x10\x03\x12\x15\n" +
-	"\x11ACCESS_ROLE_ADMIN\x10\x04*\xd0\x02\n" +
+	"\x11ACCESS_ROLE_ADMIN\x10\x04*\xe5\x02\n" +
 	"\n" +
 	"HostAccess\x12\x1b\n" +
 	"\x17HOST_ACCESS_UNSPECIFIED\x10\x00\x12\x19\n" +
@@ -662,7 +666,8 @@ const file_argon_v1_permission_proto_rawDesc = "" +
 	"\x14HOST_ACCESS_SPOOFING\x10\b\x12%\n" +
 	"!HOST_ACCESS_NESTED_VIRTUALIZATION\x10\t\x12\x1c\n" +
 	"\x18HOST_ACCESS_HOST_NETWORK\x10\n" +
-	":V\n" +
+	"\x12\x13\n" +
+	"\x0fHOST_ACCESS_API\x10\v:V\n" +
 	"\n" +
 	"permission\x12\x1e.google.protobuf.MethodOptions\x18ц\x03 \x01(\v2\x14.argon.v1.PermissionR\n" +
 	"permissionB5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"

@@ -48,6 +48,8 @@ type Resource struct {
 	//	*Resource_App
 	//	*Resource_FirewallRule
 	//	*Resource_FloatingIp
+	//	*Resource_Domain
+	//	*Resource_Route
 	//	*Resource_Notifier
 	//	*Resource_BackupTarget
 	//	*Resource_BackupPolicy
@@ -237,6 +239,24 @@ func (x *Resource) GetFloatingIp() *FloatingIP {
 	return nil
 }
 
+func (x *Resource) GetDomain() *Domain {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Domain); ok {
+			return x.Domain
+		}
+	}
+	return nil
+}
+
+func (x *Resource) GetRoute() *Route {
+	if x != nil {
+		if x, ok := x.Kind.(*Resource_Route); ok {
+			return x.Route
+		}
+	}
+	return nil
+}
+
 func (x *Resource) GetNotifier() *Notifier {
 	if x != nil {
 		if x, ok := x.Kind.(*Resource_Notifier); ok {
@@ -332,6 +352,14 @@ type Resource_FloatingIp struct {
 	FloatingIp *FloatingIP `protobuf:"bytes,6,opt,name=floating_ip,json=floatingIp,proto3,oneof"`
 }
 
+type Resource_Domain struct {
+	Domain *Domain `protobuf:"bytes,20,opt,name=domain,proto3,oneof"`
+}
+
+type Resource_Route struct {
+	Route *Route `protobuf:"bytes,21,opt,name=route,proto3,oneof"`
+}
+
 type Resource_Notifier struct {
 	Notifier *Notifier `protobuf:"bytes,7,opt,name=notifier,proto3,oneof"`
 }
@@ -375,6 +403,10 @@ func (*Resource_App) isResource_Kind() {}
 func (*Resource_FirewallRule) isResource_Kind() {}
 
 func (*Resource_FloatingIp) isResource_Kind() {}
+
+func (*Resource_Domain) isResource_Kind() {}
+
+func (*Resource_Route) isResource_Kind() {}
 
 func (*Resource_Notifier) isResource_Kind() {}
 
@@ -1207,7 +1239,7 @@ var File_argon_v1_resource_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x1dargon/v1/external_share.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\xb9\a\n" +
+	"\x1fargon/v1/resource_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x1dargon/v1/external_share.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/route.proto\x1a\x15argon/v1/secret.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x15argon/v1/volume.proto\x1a google/protobuf/field_mask.proto\"\x8e\b\n" +
 	"\bResource\x12-\n" +
 	"\anetwork\x18\x04 \x01(\v2\x11.argon.v1.NetworkH\x00R\anetwork\x12-\n" +
 	"\aproject\x18\b \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12'\n" +
@@ -1226,7 +1258,9 @@ const file_argon_v1_resource_service_proto_rawDesc = "" +
 	"\x03app\x18\x10 \x01(\v2\r.argon.v1.AppH\x00R\x03app\x12=\n" +
 	"\rfirewall_rule\x18\x05 \x01(\v2\x16.argon.v1.FirewallRuleH\x00R\ffirewallRule\x127\n" +
 	"\vfloating_ip\x18\x06 \x01(\v2\x14.argon.v1.FloatingIPH\x00R\n" +
-	"floatingIp\x120\n" +
+	"floatingIp\x12*\n" +
+	"\x06domain\x18\x14 \x01(\v2\x10.argon.v1.DomainH\x00R\x06domain\x12'\n" +
+	"\x05route\x18\x15 \x01(\v2\x0f.argon.v1.RouteH\x00R\x05route\x120\n" +
 	"\bnotifier\x18\a \x01(\v2\x12.argon.v1.NotifierH\x00R\bnotifier\x12=\n" +
 	"\rbackup_target\x18\n" +
 	" \x01(\v2\x16.argon.v1.BackupTargetH\x00R\fbackupTarget\x12=\n" +
@@ -1376,10 +1410,12 @@ var file_argon_v1_resource_service_proto_goTypes = []any{
 	(*App)(nil),                    // 31: argon.v1.App
 	(*FirewallRule)(nil),           // 32: argon.v1.FirewallRule
 	(*FloatingIP)(nil),             // 33: argon.v1.FloatingIP
-	(*Notifier)(nil),               // 34: argon.v1.Notifier
-	(*BackupTarget)(nil),           // 35: argon.v1.BackupTarget
-	(*BackupPolicy)(nil),           // 36: argon.v1.BackupPolicy
-	(*fieldmaskpb.FieldMask)(nil),  // 37: google.protobuf.FieldMask
+	(*Domain)(nil),                 // 34: argon.v1.Domain
+	(*Route)(nil),                  // 35: argon.v1.Route
+	(*Notifier)(nil),               // 36: argon.v1.Notifier
+	(*BackupTarget)(nil),           // 37: argon.v1.BackupTarget
+	(*BackupPolicy)(nil),           // 38: argon.v1.BackupPolicy
+	(*fieldmaskpb.FieldMask)(nil),  // 39: google.protobuf.FieldMask
 }
 var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	18, // 0: argon.v1.Resource.network:type_name -> argon.v1.Network
@@ -1398,39 +1434,41 @@ var file_argon_v1_resource_service_proto_depIdxs = []int32{
 	31, // 13: argon.v1.Resource.app:type_name -> argon.v1.App
 	32, // 14: argon.v1.Resource.firewall_rule:type_name -> argon.v1.FirewallRule
 	33, // 15: argon.v1.Resource.floating_ip:type_name -> argon.v1.FloatingIP
-	34, // 16: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
-	35, // 17: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
-	36, // 18: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
-	0,  // 19: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
-	13, // 20: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
-	14, // 21: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
-	0,  // 22: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
-	15, // 23: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
-	16, // 24: argon.v1.WatchResourcesRequest.filter:type_name -> argon.v1.WatchResourcesRequest.FilterEntry
-	0,  // 25: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
-	0,  // 26: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
-	0,  // 27: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
-	0,  // 28: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
-	37, // 29: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
-	0,  // 30: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
-	17, // 31: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
-	1,  // 32: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
-	3,  // 33: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
-	5,  // 34: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
-	7,  // 35: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
-	9,  // 36: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
-	11, // 37: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
-	2,  // 38: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
-	4,  // 39: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
-	6,  // 40: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
-	8,  // 41: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
-	10, // 42: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
-	12, // 43: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
-	38, // [38:44] is the sub-list for method output_type
-	32, // [32:38] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	34, // 16: argon.v1.Resource.domain:type_name -> argon.v1.Domain
+	35, // 17: argon.v1.Resource.route:type_name -> argon.v1.Route
+	36, // 18: argon.v1.Resource.notifier:type_name -> argon.v1.Notifier
+	37, // 19: argon.v1.Resource.backup_target:type_name -> argon.v1.BackupTarget
+	38, // 20: argon.v1.Resource.backup_policy:type_name -> argon.v1.BackupPolicy
+	0,  // 21: argon.v1.GetResourceResponse.resource:type_name -> argon.v1.Resource
+	13, // 22: argon.v1.ListResourcesRequest.selector:type_name -> argon.v1.ListResourcesRequest.SelectorEntry
+	14, // 23: argon.v1.ListResourcesRequest.filter:type_name -> argon.v1.ListResourcesRequest.FilterEntry
+	0,  // 24: argon.v1.ListResourcesResponse.resources:type_name -> argon.v1.Resource
+	15, // 25: argon.v1.WatchResourcesRequest.selector:type_name -> argon.v1.WatchResourcesRequest.SelectorEntry
+	16, // 26: argon.v1.WatchResourcesRequest.filter:type_name -> argon.v1.WatchResourcesRequest.FilterEntry
+	0,  // 27: argon.v1.WatchResourcesResponse.resources:type_name -> argon.v1.Resource
+	0,  // 28: argon.v1.CreateResourceRequest.resource:type_name -> argon.v1.Resource
+	0,  // 29: argon.v1.CreateResourceResponse.resource:type_name -> argon.v1.Resource
+	0,  // 30: argon.v1.UpdateResourceRequest.resource:type_name -> argon.v1.Resource
+	39, // 31: argon.v1.UpdateResourceRequest.update_mask:type_name -> google.protobuf.FieldMask
+	0,  // 32: argon.v1.UpdateResourceResponse.resource:type_name -> argon.v1.Resource
+	17, // 33: argon.v1.UpdateResourceResponse.updated_apps:type_name -> argon.v1.UpdateResourceResponse.UpdatedAppsEntry
+	1,  // 34: argon.v1.ResourceService.GetResource:input_type -> argon.v1.GetResourceRequest
+	3,  // 35: argon.v1.ResourceService.ListResources:input_type -> argon.v1.ListResourcesRequest
+	5,  // 36: argon.v1.ResourceService.WatchResources:input_type -> argon.v1.WatchResourcesRequest
+	7,  // 37: argon.v1.ResourceService.CreateResource:input_type -> argon.v1.CreateResourceRequest
+	9,  // 38: argon.v1.ResourceService.UpdateResource:input_type -> argon.v1.UpdateResourceRequest
+	11, // 39: argon.v1.ResourceService.DeleteResource:input_type -> argon.v1.DeleteResourceRequest
+	2,  // 40: argon.v1.ResourceService.GetResource:output_type -> argon.v1.GetResourceResponse
+	4,  // 41: argon.v1.ResourceService.ListResources:output_type -> argon.v1.ListResourcesResponse
+	6,  // 42: argon.v1.ResourceService.WatchResources:output_type -> argon.v1.WatchResourcesResponse
+	8,  // 43: argon.v1.ResourceService.CreateResource:output_type -> argon.v1.CreateResourceResponse
+	10, // 44: argon.v1.ResourceService.UpdateResource:output_type -> argon.v1.UpdateResourceResponse
+	12, // 45: argon.v1.ResourceService.DeleteResource:output_type -> argon.v1.DeleteResourceResponse
+	40, // [40:46] is the sub-list for method output_type
+	34, // [34:40] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_resource_service_proto_init() }
@@ -1450,6 +1488,7 @@ func file_argon_v1_resource_service_proto_init() {
 	file_argon_v1_network_proto_init()
 	file_argon_v1_notifier_service_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_route_proto_init()
 	file_argon_v1_secret_proto_init()
 	file_argon_v1_share_service_proto_init()
 	file_argon_v1_store_proto_init()
@@ -1471,6 +1510,8 @@ func file_argon_v1_resource_service_proto_init() {
 		(*Resource_App)(nil),
 		(*Resource_FirewallRule)(nil),
 		(*Resource_FloatingIp)(nil),
+		(*Resource_Domain)(nil),
+		(*Resource_Route)(nil),
 		(*Resource_Notifier)(nil),
 		(*Resource_BackupTarget)(nil),
 		(*Resource_BackupPolicy)(nil),

@@ -616,6 +616,8 @@ type Server struct {
 	// A one-line reason why the server's data directory is low on space for the catalog. Empty if it is
 	// not.
 	DirectoryProblem string `protobuf:"bytes,25,opt,name=directory_problem,json=directoryProblem,proto3" json:"directory_problem,omitempty"`
+	// Unset while the cluster has no routes, and until the server has tried to start its proxy.
+	Proxy *ProxyStatus `protobuf:"bytes,79,opt,name=proxy,proto3" json:"proxy,omitempty"`
 	// The names of the host bridges that machines can be connected to (Bridged.bridge).
 	Bridges []string `protobuf:"bytes,27,rep,name=bridges,proto3" json:"bridges,omitempty"`
 	// The server's settings for encrypted networks. Unset if it cannot encrypt traffic.
@@ -894,6 +896,13 @@ func (x *Server) GetDirectoryProblem() string {
 		return x.DirectoryProblem
 	}
 	return ""
+}
+
+func (x *Server) GetProxy() *ProxyStatus {
+	if x != nil {
+		return x.Proxy
+	}
+	return nil
 }
 
 func (x *Server) GetBridges() []string {
@@ -2331,11 +2340,57 @@ func (x *HostFirewallConflict) GetNetworkIds() []string {
 	return nil
 }
 
+// ProxyStatus describes the process that serves routes on a server.
+type ProxyStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why the proxy does not work. It is empty if it does.
+	Problem       string `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProxyStatus) Reset() {
+	*x = ProxyStatus{}
+	mi := &file_argon_v1_server_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProxyStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProxyStatus) ProtoMessage() {}
+
+func (x *ProxyStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_server_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProxyStatus.ProtoReflect.Descriptor instead.
+func (*ProxyStatus) Descriptor() ([]byte, []int) {
+	return file_argon_v1_server_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ProxyStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x80\x10\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xad\x10\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -2366,7 +2421,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x12no_outbound_reason\x18\x16 \x01(\tR\x10noOutboundReason\x12$\n" +
 	"\x05disks\x18\x17 \x03(\v2\x0e.argon.v1.DiskR\x05disks\x127\n" +
 	"\fclosed_ports\x18\x18 \x03(\v2\x14.argon.v1.ClosedPortR\vclosedPorts\x12+\n" +
-	"\x11directory_problem\x18\x19 \x01(\tR\x10directoryProblem\x12\x18\n" +
+	"\x11directory_problem\x18\x19 \x01(\tR\x10directoryProblem\x12+\n" +
+	"\x05proxy\x18O \x01(\v2\x15.argon.v1.ProxyStatusR\x05proxy\x12\x18\n" +
 	"\abridges\x18\x1b \x03(\tR\abridges\x124\n" +
 	"\n" +
 	"encryption\x18\x1f \x01(\v2\x14.argon.v1.EncryptionR\n" +
@@ -2511,7 +2567,9 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x05chain\x18\x02 \x01(\tR\x05chain\x12\x18\n" +
 	"\acommand\x18\x03 \x01(\tR\acommand\x12\x1f\n" +
 	"\vnetwork_ids\x18\x04 \x03(\tR\n" +
-	"networkIds*\xf0\x04\n" +
+	"networkIds\"'\n" +
+	"\vProxyStatus\x12\x18\n" +
+	"\aproblem\x18\x01 \x01(\tR\aproblem*\xf0\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -2597,7 +2655,7 @@ func file_argon_v1_server_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_server_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_argon_v1_server_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_argon_v1_server_proto_goTypes = []any{
 	(Capability)(0),               // 0: argon.v1.Capability
 	(Architecture)(0),             // 1: argon.v1.Architecture
@@ -2624,51 +2682,53 @@ var file_argon_v1_server_proto_goTypes = []any{
 	(*ShareUsage)(nil),            // 22: argon.v1.ShareUsage
 	(*WorkloadUsage)(nil),         // 23: argon.v1.WorkloadUsage
 	(*HostFirewallConflict)(nil),  // 24: argon.v1.HostFirewallConflict
-	(*Meta)(nil),                  // 25: argon.v1.Meta
-	(*Resources)(nil),             // 26: argon.v1.Resources
-	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
-	(*ReplicaUsage)(nil),          // 29: argon.v1.ReplicaUsage
+	(*ProxyStatus)(nil),           // 25: argon.v1.ProxyStatus
+	(*Meta)(nil),                  // 26: argon.v1.Meta
+	(*Resources)(nil),             // 27: argon.v1.Resources
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 29: google.protobuf.Duration
+	(*ReplicaUsage)(nil),          // 30: argon.v1.ReplicaUsage
 }
 var file_argon_v1_server_proto_depIdxs = []int32{
-	25, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
+	26, // 0: argon.v1.Server.meta:type_name -> argon.v1.Meta
 	4,  // 1: argon.v1.Server.voter_role:type_name -> argon.v1.VoterRole
-	26, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
-	26, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
+	27, // 2: argon.v1.Server.capacity:type_name -> argon.v1.Resources
+	27, // 3: argon.v1.Server.used:type_name -> argon.v1.Resources
 	6,  // 4: argon.v1.Server.acceleration:type_name -> argon.v1.Acceleration
 	18, // 5: argon.v1.Server.drain:type_name -> argon.v1.Drain
 	19, // 6: argon.v1.Server.stop:type_name -> argon.v1.ServerStop
-	27, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
+	28, // 7: argon.v1.Server.certificate_expires:type_name -> google.protobuf.Timestamp
 	15, // 8: argon.v1.Server.disks:type_name -> argon.v1.Disk
 	17, // 9: argon.v1.Server.closed_ports:type_name -> argon.v1.ClosedPort
-	14, // 10: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
-	13, // 11: argon.v1.Server.nics:type_name -> argon.v1.HostNic
-	5,  // 12: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
-	3,  // 13: argon.v1.Server.roles:type_name -> argon.v1.Role
-	0,  // 14: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
-	1,  // 15: argon.v1.Server.architecture:type_name -> argon.v1.Architecture
-	10, // 16: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
-	24, // 17: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
-	9,  // 18: argon.v1.Server.qemu:type_name -> argon.v1.QemuSupport
-	28, // 19: argon.v1.Server.clock_offset:type_name -> google.protobuf.Duration
-	11, // 20: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
-	12, // 21: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
-	2,  // 22: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
-	27, // 23: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
-	27, // 24: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
-	27, // 25: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
-	28, // 26: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	27, // 27: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
-	29, // 28: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
-	23, // 29: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
-	16, // 30: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
-	22, // 31: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
-	7,  // 32: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	25, // 10: argon.v1.Server.proxy:type_name -> argon.v1.ProxyStatus
+	14, // 11: argon.v1.Server.encryption:type_name -> argon.v1.Encryption
+	13, // 12: argon.v1.Server.nics:type_name -> argon.v1.HostNic
+	5,  // 13: argon.v1.Server.cpu_level:type_name -> argon.v1.CpuLevel
+	3,  // 14: argon.v1.Server.roles:type_name -> argon.v1.Role
+	0,  // 15: argon.v1.Server.capabilities:type_name -> argon.v1.Capability
+	1,  // 16: argon.v1.Server.architecture:type_name -> argon.v1.Architecture
+	10, // 17: argon.v1.Server.inventory:type_name -> argon.v1.HostInventory
+	24, // 18: argon.v1.Server.firewall_conflicts:type_name -> argon.v1.HostFirewallConflict
+	9,  // 19: argon.v1.Server.qemu:type_name -> argon.v1.QemuSupport
+	29, // 20: argon.v1.Server.clock_offset:type_name -> google.protobuf.Duration
+	11, // 21: argon.v1.HostInventory.huge_pages:type_name -> argon.v1.HugePages
+	12, // 22: argon.v1.HostInventory.devices:type_name -> argon.v1.HostDevice
+	2,  // 23: argon.v1.HostDevice.bus:type_name -> argon.v1.DeviceBus
+	28, // 24: argon.v1.Disk.since:type_name -> google.protobuf.Timestamp
+	28, // 25: argon.v1.Drain.since:type_name -> google.protobuf.Timestamp
+	28, // 26: argon.v1.Lease.since:type_name -> google.protobuf.Timestamp
+	29, // 27: argon.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	28, // 28: argon.v1.Usage.measured:type_name -> google.protobuf.Timestamp
+	30, // 29: argon.v1.Usage.replicas:type_name -> argon.v1.ReplicaUsage
+	23, // 30: argon.v1.Usage.workloads:type_name -> argon.v1.WorkloadUsage
+	16, // 31: argon.v1.Usage.disks:type_name -> argon.v1.DiskUsage
+	22, // 32: argon.v1.Usage.shares:type_name -> argon.v1.ShareUsage
+	7,  // 33: argon.v1.HostFirewallConflict.traffic:type_name -> argon.v1.HostTraffic
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_server_proto_init() }
@@ -2684,7 +2744,7 @@ func file_argon_v1_server_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_server_proto_rawDesc), len(file_argon_v1_server_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   17,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -96,6 +96,9 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 		Dir: dir, Path: services.Dir, Environment: who.Environment(),
 		Ports: map[uint16]string{services.LocalPort: services.SocketName, bus.LocalPort: bus.SocketName},
 	}
+	if c.GetSpec().GetContainer().GetApiAccess() {
+		service.Ports[apiLocalPort], sockets[apiSocket] = apiSocket, s.serveAPITunnels
+	}
 	if c.GetSpec().GetContainer().GetBus() {
 		if err := s.addBusServices(&service, sockets); err != nil {
 			return containerdriver.Service{}, err

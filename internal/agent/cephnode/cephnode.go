@@ -14,7 +14,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,7 +23,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
-	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/schedule/cephlayout"
@@ -36,16 +34,8 @@ import (
 const (
 	// retryInterval is the longest time between two passes while a store is deployed.
 	retryInterval = 5 * time.Second
-	// stopInterval is the time between two checks whether a daemon has stopped.
-	stopInterval = 200 * time.Millisecond
 	passTimeout  = 5 * time.Minute
 )
-
-// Supervisor runs processes that outlive the daemon and are never fenced.
-type Supervisor interface {
-	// SetServices is like proc.Services.Set.
-	SetServices(ctx context.Context, desired []proc.Service) (stopping []string, err error)
-}
 
 // Clients provides access to a store by name.
 type Clients interface {
@@ -63,7 +53,7 @@ type Reconciler struct {
 	Clients     Clients
 	Keys        luks.KeyStore
 	// Supervisor is nil if this server cannot run Ceph's daemons.
-	Supervisor Supervisor
+	Supervisor proc.ServiceRunner
 	// BlockPorts sets whether guests with user-mode networking are kept from Ceph's ports: on the given hosts, or
 	// everywhere if there are none. It is nil if those guests have no outbound access at all.
 	BlockPorts func(block bool, hosts []netip.Addr) error
@@ -158,17 +148,9 @@ func (r *Reconciler) guardPorts(st *catalog.State) error {
 	return os.RemoveAll(r.RunDir)
 }
 
-// setServices returns once only the desired services run.
+// setServices uses the group without a name, which older supervisors support too.
 func (r *Reconciler) setServices(ctx context.Context, desired []proc.Service) error {
-	for {
-		stopping, err := r.Supervisor.SetServices(ctx, desired)
-		if err != nil || len(stopping) == 0 {
-			return err
-		}
-		if err := backoff.Sleep(ctx, stopInterval); err != nil {
-			return fmt.Errorf("stop %s: %w", strings.Join(stopping, ", "), err)
-		}
-	}
+	return proc.AwaitServices(ctx, r.Supervisor, "", desired)
 }
 
 // pass is one reconciliation against one version of the store's record.

@@ -1,5 +1,6 @@
 // Package frontend makes this server reachable for browsers. It answers on the console IP, selects
-// the console's TLS certificate, and responds to ACME challenges (docs/decisions/0096).
+// the console's TLS certificate, responds to ACME challenges (docs/decisions/0096), and runs the proxy that serves
+// routes (docs/decisions/0124).
 package frontend
 
 import (

@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
+	"github.com/argon-cluster/argon/internal/resource/webcert"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
@@ -61,7 +61,7 @@ func (s *Selection) For(serverName string, local net.Addr) *tls.Certificate {
 // Certificates keeps a server's Selection up to date. All fields are required.
 type Certificates struct {
 	ServerID string
-	Vault    consolecert.Vault
+	Vault    webcert.Vault
 	// Publish receives each new Selection.
 	Publish func(*Selection)
 	Log     *slog.Logger
@@ -101,7 +101,7 @@ func (c Certificates) load(ctx context.Context, st *catalog.State, s Selection) 
 	if issueErr == nil {
 		s.issued = issued
 	}
-	custom, err := c.Vault.Load(ctx, st)
+	custom, err := c.Vault.Load(ctx, webcert.Secret(st, webcert.ConsoleSecret))
 	if err == nil {
 		s.custom = custom.TLS
 	}
@@ -111,7 +111,7 @@ func (c Certificates) load(ctx context.Context, st *catalog.State, s Selection) 
 // issue returns a certificate from the cluster CA for the console's name and IP, or nil if neither
 // is set. It returns old if that is still suitable.
 func (c Certificates) issue(ctx context.Context, cluster *argonv1.Cluster, old *tls.Certificate) (*tls.Certificate, error) {
-	hosts, now := consolecert.Hosts(cluster.GetSettings()), c.Vault.Now()
+	hosts, now := webcert.Hosts(cluster.GetSettings()), c.Vault.Now()
 	if len(hosts) == 0 {
 		return nil, nil
 	}
@@ -120,12 +120,12 @@ func (c Certificates) issue(ctx context.Context, cluster *argonv1.Cluster, old *
 		return nil, fmt.Errorf("parse cluster CA: %w", err)
 	}
 	if old != nil && bytes.Equal(old.Leaf.AuthorityKeyId, root.SubjectKeyId) &&
-		slices.Equal(consolecert.Names(old.Leaf), hosts) && now.Before(consolecert.RenewAt(old.Leaf)) {
+		slices.Equal(webcert.Names(old.Leaf), hosts) && now.Before(webcert.RenewAt(old.Leaf)) {
 		return old, nil
 	}
 	ca, err := pki.FindCA(cluster.GetCaCertificatePem(), func(name string) ([]byte, error) { return c.Vault.Store.GetSecret(ctx, name) })
 	if err != nil {
 		return nil, fmt.Errorf("load cluster CA: %w", err)
 	}
-	return ca.IssueConsole(hosts, now)
+	return ca.IssueWeb(hosts, now)
 }

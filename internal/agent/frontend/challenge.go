@@ -10,8 +10,9 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/controller/webconsole"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/network/proxy"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 // These limits protect the challenge port, which is open to unauthenticated clients.
@@ -21,17 +22,17 @@ const (
 	maxChallengeHeaderBytes = 8 << 10
 )
 
-// Challenges answers ACME HTTP-01 challenges while ACME is enabled. All fields are required.
+// Challenges answers the console's HTTP-01 challenges, unless the proxy has their port. All fields are required.
 type Challenges struct {
 	ServerID string
-	Vault    consolecert.Vault
+	View *catalog.View
 	Log      *slog.Logger
 }
 
 // Run runs until ctx is done.
 func (c Challenges) Run(ctx context.Context) error {
 	for failed := ""; ctx.Err() == nil; {
-		address := webconsole.ChallengeAddress(c.Vault.View.State(), c.ServerID)
+		address := c.address()
 		if address == "" {
 			c.awaitOtherAddress(ctx, address)
 			continue
@@ -51,10 +52,18 @@ func (c Challenges) Run(ctx context.Context) error {
 	return nil
 }
 
+func (c Challenges) address() string {
+	st := c.View.State()
+	if st.Routes.Len() > 0 && consoleip.ChallengePort(st.Cluster.GetSettings()) == record.HTTPPort {
+		return ""
+	}
+	return consoleip.ChallengeAddress(st, c.ServerID)
+}
+
 func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 	for ctx.Err() == nil {
-		changed := c.Vault.View.ChangedAmong(catalog.KindCluster, catalog.KindServer)
-		if webconsole.ChallengeAddress(c.Vault.View.State(), c.ServerID) != address {
+		changed := c.View.ChangedAmong(catalog.KindCluster, catalog.KindServer, catalog.KindRoute)
+		if c.address() != address {
 			return
 		}
 		wait(ctx, changed, nil)
@@ -62,8 +71,9 @@ func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 }
 
 func (c Challenges) serve(ln net.Listener) {
+	answer := func(w http.ResponseWriter, r *http.Request) { proxy.ServeChallenge(w, r, c.View.State().Cluster.GetAcmeThumbprint()) }
 	server := &http.Server{
-		Handler: webconsole.ChallengeHandler(c.Vault), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout,
+		Handler: http.HandlerFunc(answer), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout,
 		MaxHeaderBytes: maxChallengeHeaderBytes,
 		ErrorLog:       slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
 	}

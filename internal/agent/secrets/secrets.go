@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
@@ -250,11 +251,7 @@ func (m *Manager) Password(ctx context.Context, of *catalogv1.Machine, externalS
 		value, err := m.fetchSecretValue(ctx, st, req)
 		return string(value), err
 	}
-	s := catalog.NamedIn(&st.Secrets, record.InternalProject, sharerecord.PasswordSecret(sharerecord.External(st, externalShare)))
-	if s == nil {
-		return "", nil
-	}
-	value, err := m.keys.Open(ctx, s, secret.Latest(s))
+	value, err := secrets.OpenInternal(ctx, m.keys, st, sharerecord.PasswordSecret(sharerecord.External(st, externalShare)))
 	return string(value), err
 }
 

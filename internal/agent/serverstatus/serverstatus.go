@@ -37,8 +37,8 @@ type Reporter struct {
 	// Observe returns a server record that holds the current observations. It sets only the
 	// observed fields, which are the fields that this package's report function copies.
 	Observe func() (*argonv1.Server, error)
-	// PortsChanged and SpaceChanged trigger an immediate report.
-	PortsChanged, SpaceChanged <-chan struct{}
+	// PortsChanged, SpaceChanged and ProxyChanged trigger an immediate report.
+	PortsChanged, SpaceChanged, ProxyChanged <-chan struct{}
 	Peers                      Peers
 	Log                        *slog.Logger
 
@@ -63,6 +63,7 @@ func (r *Reporter) Run(ctx context.Context) error {
 		case <-tick.C:
 		case <-r.PortsChanged:
 		case <-r.SpaceChanged:
+		case <-r.ProxyChanged:
 		case <-ctx.Done():
 			return nil
 		}
@@ -112,7 +113,7 @@ func report(s, now *argonv1.Server) {
 	s.HostAddresses, s.HostRoutes = now.GetHostAddresses(), now.GetHostRoutes()
 	s.LinkMtu, s.FirewallConflicts = now.GetLinkMtu(), now.GetFirewallConflicts()
 	s.BusyPercent, s.ClockOffset = now.GetBusyPercent(), now.GetClockOffset()
-	s.Inventory = now.GetInventory()
+	s.Inventory, s.Proxy = now.GetInventory(), now.GetProxy()
 	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }
 

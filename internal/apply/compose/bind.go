@@ -35,7 +35,7 @@ var hostPaths = []string{"/boot", "/dev", "/lib/modules", "/proc", "/run", "/sys
 
 // dockerAPIReplacements names the features that replace the usual clients of the Docker socket.
 const dockerAPIReplacements = "use the web console to manage apps and read their logs, a new apply to update images, " +
-	"cron jobs for scheduled commands, and DNS names to find services"
+	"routes for HTTPS, cron jobs for scheduled commands, and DNS names to find services"
 
 var errTooLarge = fmt.Errorf("exceeds the limits for configs (%d files of %s each)", maxBindFiles, humanize.IBytes(secrets.MaxSecret))
 

@@ -85,6 +85,7 @@ func (c *converter) convert() {
 	for _, s := range c.services {
 		c.mountSecrets(s)
 		s.applyExtension()
+		c.addRoutes(s)
 		s.stopFirstByDefault()
 		if s.container.GetMemoryReservationBytes() >= s.template.GetMemoryBytes() {
 			s.container.MemoryReservationBytes = 0

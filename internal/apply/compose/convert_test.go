@@ -71,6 +71,10 @@ func TestConvert(t *testing.T) {
 		want, warning string
 	}{
 		{"names", web("") + "  My_DB: {image: 'db:${TAG}'}", `name: my-shop-my-db .*aliases: - my_db .*imageId: db:7`, ""},
+		{
+			"routes", web("x-argon: {instances: 2, routes: [{host: Shop.example.com/api/, port: 80, allow: [10.0.0.0/8]}]}"),
+			`instances: 2 .*kind: route name: shop.example.com_api .*host: shop.example.com pathPrefix: /api app: my-shop-web port: 80 allowedSources: - 10`, "",
+		},
 		{"unset variable", web("user: $NOBODY"), ``, `"NOBODY" variable is not set`},
 		{"environment", web("env_file: app.env, environment: [B=inline, TAG, UNSET]"), `environment: - A=file - B=inline - TAG=7 health`, ""},
 		{"extends", web("extends: {file: base.yaml, service: base}"), `user: www`, "./state is replaced"},
@@ -164,6 +168,8 @@ func TestDockerDefaults(t *testing.T) {
 
 func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
+		web("x-argon: {routes: [{host: a.example.com}]}"): "needs a host and the container",
+		web("x-argon: {routes: [{path: /}]}"): `unknown field "path"`,
 		web("volumes: [./redis:/data]"):                                                          "appears to hold data",
 		web("network_mode: 'container:other'"):                                                   "container:other is not supported",
 		web("volumes: ['/run/dbus:/run/dbus:ro']"):                                               "as an external share",

@@ -3,12 +3,16 @@ package compose
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
+	"strconv"
 	"strings"
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
@@ -52,11 +56,46 @@ func (r *report) readExtension(key string, extensions types.Extensions, into any
 	}
 }
 
+// routesKey is the key in a service's extension that is not a field of an app's spec.
+const routesKey = "routes"
+
+// routeExtension is an element of the list at routesKey.
+type routeExtension struct {
+	// Host may end with a path prefix.
+	Host  string   `json:"host"`
+	Port  uint32   `json:"port"`
+	Allow []string `json:"allow"`
+}
+
+// addRoutes adds the routes in a service's extension.
+func (c *converter) addRoutes(s *service) {
+	fields, _ := s.Extensions[extensionKey].(map[string]any)
+	var extension struct {
+		Routes []routeExtension `json:"routes"`
+	}
+	c.readExtension(s.key(), types.Extensions{extensionKey: map[string]any{routesKey: fields[routesKey]}}, &extension)
+	for i, r := range extension.Routes {
+		origin := s.key(extensionKey, routesKey, strconv.Itoa(i))
+		name, host, prefix := record.ParseRoute(r.Host)
+		if host == "" || r.Port == 0 {
+			c.fail(origin, "a route needs a host and the container's port")
+			continue
+		}
+		spec := &argonv1.RouteSpec{Host: host, PathPrefix: prefix, App: s.app.GetMeta().GetName(), Port: r.Port, AllowedSources: r.Allow}
+		c.add(origin, &argonv1.Route{Meta: &argonv1.Meta{Name: name, Labels: c.labels(origin)}, Spec: spec}, apply.Directives{Replace: true})
+	}
+}
+
 // applyExtension overrides fields of the app's spec with those in the service's extension.
 func (s *service) applyExtension() {
 	spec, ok := s.Extensions[extensionKey]
 	if !ok {
 		return
+	}
+	if fields, ok := spec.(map[string]any); ok {
+		fields = maps.Clone(fields)
+		delete(fields, routesKey)
+		spec = fields
 	}
 	text, err := json.Marshal(map[string]any{"kind": catalog.KindApp, "name": s.app.GetMeta().GetName(), "spec": spec})
 	if !s.check(s.key(extensionKey), err) {

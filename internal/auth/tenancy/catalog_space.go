@@ -51,6 +51,7 @@ func DefinitionBytes(st *catalog.State) uint64 {
 		sumRecords(&st.Secrets, func(s *catalogv1.Secret) int { return recordOverhead + proto.Size(s) }) +
 		sumRecords(&st.Networks, func(n *catalogv1.Network) int { return recordBytes(n, n.GetSpec()) }) +
 		sumRecords(&st.FloatingIPs, func(a *catalogv1.FloatingIP) int { return recordBytes(a, a.GetSpec()) }) +
+		sumRecords(&st.Routes, func(r *catalogv1.Route) int { return recordBytes(r, r.GetSpec()) }) +
 		sumRecords(&st.Firewall, func(r *catalogv1.FirewallRule) int { return recordBytes(r, r.GetSpec()) })
 }
 

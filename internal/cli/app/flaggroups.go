@@ -41,7 +41,7 @@ var flagGroups = []command.FlagGroup{
 			"remove-env-secret", "reload-signal",
 		},
 	},
-	{Title: "Networking", Flags: []string{"network", "remove-network", "host-network", "publish", "unpublish"}},
+	{Title: "Networking", Flags: []string{"network", "remove-network", "host-network", "api-access", "publish", "unpublish"}},
 	{Title: "Messaging", Flags: []string{"messaging-group", "allow-messaging", "deny-messaging"}},
 	{
 		Title: "Resource limits",

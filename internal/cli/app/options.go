@@ -38,6 +38,7 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 	f.BoolVar(&o.plain.Init, "init", false, "run an init process that forwards signals and reaps zombie processes")
 	f.BoolVar(&o.plain.StdinOpen, "stdin-open", false, "keep standard input open instead of connecting it to /dev/null")
 	f.BoolVar(&o.plain.HostNetwork, "host-network", false, "use the server's network interfaces instead of a network")
+	f.BoolVar(&o.plain.ApiAccess, "api-access", false, "let the app reach the API and the metrics through the HTTP proxy 127.0.0.1:17440")
 	f.BoolVar(&o.plain.NoNewPrivileges, "no-new-privileges", false, "ignore setuid bits and file capabilities")
 	f.StringVar(&o.plain.StopSignal, "stop-signal", "", "stop instances with `SIGNAL` (default: the image's stop signal, or SIGTERM)")
 	f.StringVar(&o.plain.Hostname, "hostname", "",
@@ -58,6 +59,7 @@ func (o *optionFlags) read(given func(string) bool, c *argonv1.Container) error 
 		"entrypoint":         func() { c.Command = []string{o.entrypoint} },
 		"init":               func() { c.Init = o.plain.GetInit() },
 		"stdin-open":         func() { c.StdinOpen = o.plain.GetStdinOpen() },
+		"api-access": func() { c.ApiAccess = o.plain.GetApiAccess() },
 		"host-network":       func() { c.HostNetwork = o.plain.GetHostNetwork() },
 		"no-new-privileges":  func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
 		"stop-signal":        func() { c.StopSignal = o.plain.GetStopSignal() },
@@ -123,7 +125,7 @@ func formatOptions(c *argonv1.Container) string {
 	var flags []string
 	for flag, set := range map[string]bool{
 		"init": c.GetInit(), "stdin-open": c.GetStdinOpen(), "no-new-privileges": c.GetNoNewPrivileges(),
-		"host-network": c.GetHostNetwork(),
+		"host-network": c.GetHostNetwork(), "api-access": c.GetApiAccess(),
 	} {
 		if set {
 			flags = append(flags, "--"+flag)

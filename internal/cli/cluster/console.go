@@ -38,7 +38,7 @@ func (c *consoleFlags) add(cmd *cobra.Command) {
 		"PEM `FILE` with the web console's TLS certificate and its intermediates; empty reverts to the cluster CA")
 	flags.StringVar(&c.keyFile, "console-key", "", "PEM `FILE` with the private key of the web console's TLS certificate")
 	flags.StringVar(&c.directory, "acme-directory", "",
-		"get the web console's certificate from the ACME CA at `URL`, and accept its terms of service; empty disables ACME")
+		"get certificates for routes and the console from the ACME CA at `URL`, and accept its terms of service; empty disables ACME")
 	flags.StringVar(&c.email, "acme-email", "", "contact `ADDRESS` of the ACME account")
 	flags.StringVar(&c.caFile, "acme-ca", "",
 		"PEM `FILE` with the CA certificates that verify a private ACME server; empty means the system roots")

@@ -39,13 +39,16 @@ type Commands[R schema.Object] struct {
 	Filters map[string]string
 	// Arrange filters and sorts the result of "ls".
 	Arrange func(context.Context, *client.Client, []R) ([]R, error)
+	// NameOf returns the name for the first argument of "create", which may also describe the spec.
+	NameOf func(arg string) string
 	// BeforeCreate completes the spec, or asks for confirmation.
 	BeforeCreate func(context.Context, *client.Client, output.Format) error
 	// AfterCreate gets the outcome of the request.
 	AfterCreate func(error)
 	// Loss describes what the removal of a resource destroys. If it is set, "rm" asks for confirmation.
 	Loss func(name string) string
-	// AwaitSet and AwaitRemoval wait until a recorded change has taken effect.
+	// AwaitCreate, AwaitSet and AwaitRemoval wait until a recorded change has taken effect.
+	AwaitCreate func(context.Context, *client.Client, R) (R, error)
 	AwaitSet     func(context.Context, *client.Client, R) (R, error)
 	AwaitRemoval func(ctx context.Context, c *client.Client, name string) error
 }
@@ -65,12 +68,17 @@ func (k Commands[R]) Create(cmd *cobra.Command, spec proto.Message) *cobra.Comma
 				return err
 			}
 		}
-		meta.Name = args[0]
+		if meta.Name = args[0]; k.NameOf != nil {
+			meta.Name = k.NameOf(args[0])
+		}
 		progress := k.Session.StartProgress("creating " + args[0])
 		created, warnings, err := client.Create(ctx, c, k.resource(meta, spec))
 		progress.Stop()
 		if k.AfterCreate != nil {
 			k.AfterCreate(err)
+		}
+		if err == nil && k.AwaitCreate != nil {
+			created, err = k.AwaitCreate(ctx, c, created)
 		}
 		if err != nil {
 			return err

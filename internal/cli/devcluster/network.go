@@ -199,6 +199,9 @@ func (c *Cluster) AtClients(f func() error) error {
 	return c.network.in(c.network.outside(), f)
 }
 
+// InNetwork is like Cluster.AtClients for the network of a server that has its own namespace.
+func (s *Server) InNetwork(f func() error) error { return s.cluster.network.in(s.Namespace(), f) }
+
 // LANCable returns the name of the veth peer of the server's second NIC, eth1. The peer is in the
 // network namespace from which clients outside the cluster connect.
 func (s *Server) LANCable() string { return s.Name + lanEnd }

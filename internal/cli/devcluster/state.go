@@ -168,11 +168,11 @@ func makeDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// firstPort and lastPort bound the range of a server's default ports. The last three ports are for
-// the app etcd and for messaging.
+// firstPort and lastPort bound the range of a server's default ports. The last four ports are for
+// the app etcd, for messaging and for routes.
 const (
 	firstPort = 7440
-	lastPort  = 7446
+	lastPort  = 7447
 )
 
 // freeLoopback finds an unused loopback address prefix, such as "127.83.12.". A prefix counts as

@@ -65,7 +65,7 @@ func copyFacts(from, to *argonv1.Server) {
 	to.Containment, to.Confinement, to.DirectoryProblem = from.Containment, from.Confinement, from.DirectoryProblem
 	to.NoOutboundReason, to.ClosedPorts, to.HostAddresses = from.NoOutboundReason, from.ClosedPorts, from.HostAddresses
 	to.HostRoutes, to.LinkMtu, to.FirewallConflicts = from.HostRoutes, from.LinkMtu, from.FirewallConflicts
-	to.Bridges, to.Nics = from.Bridges, from.Nics
+	to.Bridges, to.Nics, to.Proxy = from.Bridges, from.Nics, from.Proxy
 	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
 	to.SecretKeyId, to.ClockOffset = from.SecretKeyId, from.ClockOffset
 }

@@ -151,15 +151,15 @@ func RecordCertificate(s *argonv1.Server, cert *x509.Certificate, cas []string) 
 	s.IssuingCa, s.TrustedCas = cas[0], cas
 }
 
-// IssueConsole creates a key and a certificate for browsers, valid for the given DNS names and IP
+// IssueWeb creates a key and a certificate for browsers, valid for the given DNS names and IP
 // addresses. The certificate has no identity, so the cluster itself accepts it for nothing.
-func (a *CA) IssueConsole(hosts []string, now time.Time) (*tls.Certificate, error) {
+func (a *CA) IssueWeb(hosts []string, now time.Time) (*tls.Certificate, error) {
 	key, request, err := NewRequest()
 	if err != nil {
 		return nil, err
 	}
 	template := &x509.Certificate{
-		Subject:     pkix.Name{CommonName: "Argon console"},
+		Subject:     pkix.Name{CommonName: "Argon"},
 		NotAfter:    now.Add(CertificateLifetime),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}

@@ -171,6 +171,12 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
 		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),
+		Domains: permanent(st, &st.Domains),
+	}
+	for _, r := range permanent(st, &st.Routes) {
+		saved := &catalogv1.Route{Meta: r.GetMeta(), Spec: proto.CloneOf(r.GetSpec())}
+		schema.RewriteReferences(saved, st.InProjectOf(r).TargetName) // A restored target has another ID.
+		d.Routes = append(d.Routes, saved)
 	}
 	if name := j.spec.GetPolicy(); name != "" {
 		p := catalog.Named(&st.BackupPolicies, name)
@@ -189,15 +195,8 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		return s.GetMeta().GetProject() == record.InternalProject ||
 			driver.StoreWithKey(st.InProjectOf(s), s.GetMeta().GetName()) != nil
 	})
-	for _, u := range d.GetUsers() {
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, access.TOTPSecretName(u)))
-	}
-	for _, n := range d.GetNotifiers() {
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.SecretName(n)))
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sender.URLSecretName(n)))
-	}
-	for _, e := range d.GetExternalShares() {
-		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, sharerecord.PasswordSecret(e)))
+	for _, name := range internalSecrets(d) {
+		secrets = append(secrets, catalog.NamedIn(&st.Secrets, record.InternalProject, name))
 	}
 	for _, s := range secrets {
 		if err := j.addSecret(ctx, d, s, 0, s.GetMeta().GetName()); err != nil {
@@ -205,6 +204,24 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		}
 	}
 	return d, nil
+}
+
+// internalSecrets returns the names of the secrets in which the saved records may keep their secret fields.
+func internalSecrets(d *catalogv1.BackupDefinition) (names []string) {
+	for _, u := range d.GetUsers() {
+		names = append(names, access.TOTPSecretName(u))
+	}
+	for _, n := range d.GetNotifiers() {
+		names = append(names, sender.SecretName(n), sender.URLSecretName(n))
+	}
+	for _, e := range d.GetExternalShares() {
+		names = append(names, sharerecord.PasswordSecret(e))
+	}
+	for _, domain := range d.GetDomains() {
+		key, credentials := record.DomainSecrets(domain)
+		names = append(names, key, credentials)
+	}
+	return names
 }
 
 // permanent returns the records of all projects, except those of a drill.

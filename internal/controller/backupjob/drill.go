@@ -78,7 +78,7 @@ func (r *restorer) createProject(ctx context.Context) error {
 func isolate(s *argonv1.MachineSpec) {
 	s.Ports, s.DevicePools, s.Cpuset, s.HugePageBytes, s.CheckpointInterval = nil, nil, "", 0, nil
 	if c := s.GetContainer(); c != nil {
-		c.HostNetwork = false
+		c.HostNetwork, c.ApiAccess = false, false
 		s.Shares = slices.DeleteFunc(s.Shares, func(use *argonv1.ShareMount) bool {
 			if use.GetExternal() != "" {
 				c.Tmpfs = append(c.Tmpfs, &argonv1.TmpfsMount{Path: use.GetPath()})

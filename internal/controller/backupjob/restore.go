@@ -98,8 +98,10 @@ func (j *job) restoreEntries(ctx context.Context, created func(*restoreJob) erro
 			return err
 		}
 	}
-	if err := r.forEach(ctx, ofKinds(r.entries, catalog.KindCluster), (*restorer).restoreFloatingIPs); err != nil {
-		return err
+	for _, step := range []func(*restorer, context.Context) error{(*restorer).restoreFloatingIPs, (*restorer).restoreRoutes} {
+		if err := r.forEach(ctx, ofKinds(r.entries, catalog.KindCluster), step); err != nil {
+			return err
+		}
 	}
 	if err := created(r); err != nil || !r.options.GetLive() {
 		return err

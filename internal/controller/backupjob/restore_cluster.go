@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
 	"github.com/argon-cluster/argon/internal/resource/notifiers/sender"
+	"github.com/argon-cluster/argon/internal/resource/routes"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
@@ -46,6 +47,7 @@ func (r *restorer) restoreCluster(ctx context.Context) error {
 		restoreEach(r, catalog.KindNotifier, d.GetNotifiers(), r.restoreNotifier),
 		restoreEach(r, catalog.KindDevicePool, d.GetDevicePools(), r.restoreDevicePool),
 		restoreEach(r, "external share", d.GetExternalShares(), r.restoreExternalShare),
+		restoreEach(r, catalog.KindDomain, d.GetDomains(), r.restoreDomain),
 		restoreEach(r, catalog.KindBackupPolicy, d.GetPolicies(), r.restorePolicy),
 		r.restoreSettings,
 	} {
@@ -241,6 +243,27 @@ func (r *restorer) restoreExternalShare(ctx context.Context, st *catalog.State, 
 		r.notef("external share %s has lost servers: name the servers with %s", e.GetMeta().GetName(), e.GetSpec().GetHostPath())
 	}
 	return err
+}
+
+func (r *restorer) restoreDomain(ctx context.Context, _ *catalog.State, saved *catalogv1.Domain) error {
+	d := proto.CloneOf(saved)
+	key, credentials := record.DomainSecrets(saved)
+	proto.Merge(d, &catalogv1.Domain{Spec: &argonv1.DomainSpec{
+		KeyPem: new(r.internalSecret(key)), DnsCredentials: new(r.internalSecret(credentials)),
+	}})
+	return r.createResource(ctx, routes.DomainKind(), d)
+}
+
+// restoreRoutes creates the missing routes. Their workloads must have been restored.
+func (r *restorer) restoreRoutes(ctx context.Context) error {
+	restore := func(ctx context.Context, _ *catalog.State, saved *catalogv1.Route) error {
+		return r.createResource(ctx, routes.Kind(), saved)
+	}
+	if len(r.definition.GetRoutes()) > 0 && r.definition.GetSettings().GetAcmeDirectory() != "" &&
+		r.View.State().Cluster.GetSettings().GetAcmeDirectory() == "" {
+		r.notef("routes use the cluster CA: enable ACME once their DNS names point to this cluster")
+	}
+	return restoreEach(r, catalog.KindRoute, r.definition.GetRoutes(), restore)(ctx)
 }
 
 // createResource recreates a saved record, without its grants to projects that are not the saved ones.

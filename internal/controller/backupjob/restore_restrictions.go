@@ -69,11 +69,14 @@ func (p *plan) keepAppRestrictions(app *catalogv1.App) error {
 
 // stopIfMountDropped stops a restored app that lacks one of the saved share mounts.
 func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
-	mounts := func(app *catalogv1.App) int { // A drill replaces each external share with a tmpfs.
-		t := app.GetSpec().GetTemplate()
-		return len(t.GetShares()) + len(t.GetContainer().GetTmpfs())
+	mounted := map[string]bool{}
+	for _, m := range app.GetSpec().GetTemplate().GetShares() {
+		mounted[m.GetPath()] = true
 	}
-	if mounts(app) < mounts(saved) {
+	for _, m := range app.GetSpec().GetTemplate().GetContainer().GetTmpfs() { // A drill replaces each external share with one.
+		mounted[m.GetPath()] = true
+	}
+	if slices.ContainsFunc(saved.GetSpec().GetTemplate().GetShares(), func(m *argonv1.ShareMount) bool { return !mounted[m.GetPath()] }) {
 		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
 		app.Desired = desiredStopped
 	}
@@ -116,6 +119,7 @@ func (p *plan) keepContainerRestrictions(c, now *argonv1.Container) {
 
 	saved := proto.CloneOf(c)
 	c.Export, c.Sysctls, c.MessagingGroup = now.GetExport(), now.GetSysctls(), now.GetMessagingGroup()
+	c.ApiAccess = c.GetApiAccess() && now.GetApiAccess()
 	c.ReadOnly = c.GetReadOnly() || now.GetReadOnly()
 	c.NoNewPrivileges = c.GetNoNewPrivileges() || now.GetNoNewPrivileges()
 	for _, name := range now.GetDropCapabilities() {

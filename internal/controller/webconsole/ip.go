@@ -1,5 +1,5 @@
-// Package webconsole holds the leader's loops for the web console. They assign its IP address, and obtain its
-// certificate from an ACME CA (docs/decisions/0096). Their rules are in schedule/consoleip and resource/consolecert.
+// Package webconsole holds the leader's loop that assigns the console IP (docs/decisions/0096). Its rules are in
+// schedule/consoleip, and the console's certificate is in controller/certificates.
 package webconsole
 
 import (

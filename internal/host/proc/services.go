@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -34,6 +35,26 @@ const (
 
 var serviceBackoff = backoff.Exponential{Initial: 500 * time.Millisecond, Max: 30 * time.Second}
 
+// ServiceRunner runs services that outlive the calling process and are never fenced.
+type ServiceRunner interface {
+	// SetServices is like Services.Set.
+	SetServices(ctx context.Context, group string, desired []Service) (stopping []string, err error)
+}
+
+// AwaitServices returns once only the desired services of a group run.
+func AwaitServices(ctx context.Context, r ServiceRunner, group string, desired []Service) error {
+	const interval = 200 * time.Millisecond
+	for {
+		stopping, err := r.SetServices(ctx, group, desired)
+		if err != nil || len(stopping) == 0 {
+			return err
+		}
+		if err := backoff.Sleep(ctx, interval); err != nil {
+			return fmt.Errorf("stop %s: %w", strings.Join(stopping, ", "), err)
+		}
+	}
+}
+
 // Services keeps a set of services running. It is safe for concurrent use.
 type Services struct {
 	thread *Thread
@@ -46,6 +67,7 @@ type Services struct {
 
 type runningService struct {
 	Service
+	group string
 	stop context.CancelFunc
 	done chan struct{}
 }
@@ -55,14 +77,15 @@ func NewServices(thread *Thread, env []string, log *slog.Logger) *Services {
 	return &Services{thread: thread, env: env, log: log, running: map[string]*runningService{}}
 }
 
-// Set starts and stops services so that exactly the desired ones run, and restarts a service whose
-// command has changed. It returns the IDs of the services that are still stopping, without waiting for
-// them. The caller must repeat the call until there are none.
-func (s *Services) Set(desired []Service) (stopping []string) {
+// Set starts and stops services so that exactly the desired ones of a group run, and restarts a service whose
+// command has changed. IDs must be unique across groups. Set returns the IDs of the services that are still
+// stopping, without waiting for them. The caller must repeat the call until there are none.
+func (s *Services) Set(group string, desired []Service) (stopping []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, r := range s.running {
-		if !slices.ContainsFunc(desired, func(d Service) bool { return d.ID == id && slices.Equal(d.Command, r.Command) }) {
+		matches := func(d Service) bool { return d.ID == id && slices.Equal(d.Command, r.Command) }
+		if r.group == group && !slices.ContainsFunc(desired, matches) {
 			r.Command = nil // A stopping service matches no later request.
 			r.stop()
 			select {
@@ -79,7 +102,7 @@ func (s *Services) Set(desired []Service) (stopping []string) {
 		}
 		ctx, stop := context.WithCancel(context.Background())
 		done := make(chan struct{})
-		s.running[d.ID] = &runningService{Service: d, stop: stop, done: done}
+		s.running[d.ID] = &runningService{Service: d, group: group, stop: stop, done: done}
 		go func() {
 			defer close(done)
 			s.supervise(ctx, d)
@@ -90,9 +113,11 @@ func (s *Services) Set(desired []Service) (stopping []string) {
 
 // Close stops all services and waits until they have exited.
 func (s *Services) Close() {
-	s.Set(nil)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for _, r := range s.running {
+		r.stop()
+	}
 	for _, r := range s.running {
 		<-r.done
 	}

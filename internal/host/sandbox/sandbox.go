@@ -23,6 +23,8 @@ import (
 const (
 	firstUser = 0x7100_0000
 	userCount = 1 << 24
+	// serviceUser is reserved for Enter.
+	serviceUser = firstUser
 )
 
 // limitMemory is a shell script that runs its arguments as a command with a 2 GiB data segment
@@ -46,7 +48,7 @@ func New() *Sandbox {
 	if os.Geteuid() != 0 {
 		return &Sandbox{}
 	}
-	return &Sandbox{id: firstUser + rand.Uint32N(userCount)}
+	return &Sandbox{id: serviceUser + 1 + rand.Uint32N(userCount-1)}
 }
 
 // Group returns the sandbox's group ID, or 0 if programs run as the caller.

@@ -281,11 +281,11 @@ func (c *Client) Supports(what string) bool { return slices.Contains(c.features,
 
 // SetServices sets the infrastructure processes that the supervisor keeps running; see
 // proc.Services.Set. Services need no lease, are never fenced, and stop after the daemon and the guests.
-func (c *Client) SetServices(ctx context.Context, desired []proc.Service) (stopping []string, err error) {
-	if !c.Supports("services") {
+func (c *Client) SetServices(ctx context.Context, group string, desired []proc.Service) (stopping []string, err error) {
+	if !c.Supports("services") || group != "" && !c.Supports("groups") {
 		return nil, ErrUnsupported
 	}
-	a, err := c.call(ctx, request{Op: opServices, Services: desired})
+	a, err := c.call(ctx, request{Op: opServices, Group: group, Services: desired})
 	return a.Stopping, err
 }
 

@@ -100,7 +100,7 @@ func (c *conn) handle(ctx context.Context, r request) {
 	case opGuests:
 		a.Fenced, err = c.guests.describe()
 	case opServices:
-		a.Stopping = c.services.Set(r.Services)
+		a.Stopping = c.services.Set(r.Group, r.Services)
 	case opStatus:
 		c.manager.status(r.Serving, r.Text)
 	case opExits:

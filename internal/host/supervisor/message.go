@@ -51,7 +51,8 @@ type request struct {
 	// complete, and Text is the status line.
 	Serving bool   `json:"serving,omitempty"`
 	Text    string `json:"text,omitempty"`
-	// Services is the argument of Client.SetServices.
+	// Group and Services are the arguments of Client.SetServices.
+	Group string `json:"group,omitempty"`
 	Services []proc.Service `json:"services,omitempty"`
 
 	// file is sent as ancillary data with the line.

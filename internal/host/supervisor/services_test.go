@@ -33,6 +33,10 @@ func TestServicesAreRestartedButNeverFenced(t *testing.T) {
 	w.must("service osd")
 	w.waitFrozen(service, false)
 
+	w.must("service proxy another-group")
+	w.must("service osd")
+	w.waitFrozen(service, false)
+
 	w.signal(service, unix.SIGKILL) // This fails if the first process has not survived.
 	service = nextPID(service)
 	w.must("service other")

@@ -65,7 +65,7 @@ const (
 	// These are the features that were added after the first release of the supervisor. The daemon
 	// needs the list because an upgrade replaces the daemon but leaves the old supervisor running.
 	featuresEnv       = "ARGON_GUARD_KNOWS"
-	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze,services"
+	supportedFeatures = "about,limit,user,keep,lower,status,exit,parts,freeze,services,groups"
 	// storedFilesEnv is the environment variable that lists the names of the files in the fd store,
 	// as a JSON array. The daemon inherits those files as consecutive descriptors after childFD.
 	storedFilesEnv = "ARGON_GUARD_KEPT"

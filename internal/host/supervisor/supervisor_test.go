@@ -163,7 +163,7 @@ func executeCommand(c *Client, dir string, words []string) string {
 		}
 	case "service": // Run a service that writes its PID to a file.
 		script := `echo $$ >"$0.new" && mv "$0.new" "$0" && exec sleep 3600`
-		_, err = c.SetServices(ctx, []proc.Service{{ID: arg(1), Command: []string{"sh", "-c", script, filepath.Join(dir, arg(1))}, LogDir: dir}})
+		_, err = c.SetServices(ctx, arg(2), []proc.Service{{ID: arg(1), Command: []string{"sh", "-c", script, filepath.Join(dir, arg(1))}, LogDir: dir}})
 	case "begin": // Start a guest without waiting for the supervisor.
 		go executeCommand(c, dir, []string{"start", arg(1)})
 	case "groups":

@@ -10,7 +10,10 @@ import (
 )
 
 // The default range of TCP ports that servers listen on for each other and for administrators.
-const firstClusterPort, lastClusterPort = 7440, 7446
+const firstClusterPort, lastClusterPort = 7440, RelayPort
+
+// RelayPort is the TCP port on which the proxies of routes reach each other.
+const RelayPort = 7447
 
 // Underlay describes the endpoints of the servers and of their storage, which workloads must not connect to.
 type Underlay struct {

@@ -18,7 +18,7 @@ func TestUnderlay(t *testing.T) {
 	st := &catalog.State{}
 	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	st.Servers.Put("b", b)
-	const want = "{192.0.2.1 [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 8443] []}"
+	const want = "{192.0.2.1 [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 7447 8443] []}"
 	for _, n := range complete(st, "a", make([]Network, 2)) {
 		if got := fmt.Sprint(n.Underlay); got != want {
 			t.Errorf("got %s, want %s", got, want)

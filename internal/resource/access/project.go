@@ -140,6 +140,7 @@ func contents(st *catalog.State) []string {
 		namesOf("share", &st.Apps, func(app *catalogv1.App) bool { return !record.IsShare(app) }),
 		namesOf("volume", &st.Volumes, nil), namesOf("checkpoint", &st.Checkpoints, nil), namesOf("image", &st.Images, nil),
 		namesOf("secret", &st.Secrets, nil), namesOf("floating IP", &st.FloatingIPs, nil), namesOf("firewall rule", &st.Firewall, nil),
+		namesOf("route", &st.Routes, nil),
 		namesOf("network", &st.Networks, func(n *catalogv1.Network) bool { return n.GetMeta().GetName() == record.DefaultNetwork }),
 	)
 }

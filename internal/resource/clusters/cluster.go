@@ -22,8 +22,9 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
 	"github.com/argon-cluster/argon/internal/resource/backups/backupplan"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
+	"github.com/argon-cluster/argon/internal/resource/routes"
 	"github.com/argon-cluster/argon/internal/resource/stores"
+	"github.com/argon-cluster/argon/internal/resource/webcert"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
 	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
@@ -260,8 +261,9 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 		backupplan.Warnings(st, now),
 		CertificateWarnings(st, now),
 		apiview.Keyed("ca-rotation-blocked", caWarnings(st, now)...),
+		routes.Warnings(st, now),
 		apiview.Keyed("console-ip", resource.PlainHints(consoleip.Warnings(st.Cluster))...),
-		apiview.Keyed("console-certificate", resource.PlainHints(consolecert.Warnings(st.Cluster, now))...),
+		apiview.Keyed("console-certificate", resource.PlainHints(webcert.Warnings(st.Cluster, now))...),
 	)
 }
 

@@ -7,7 +7,6 @@ import (
 	"net/mail"
 	"net/netip"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -20,7 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/consolecert"
+	"github.com/argon-cluster/argon/internal/resource/webcert"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
@@ -30,9 +29,6 @@ import (
 // This file validates the console's address and ACME settings, and installs its certificate.
 
 const maxACMECABytes, maxACMETextBytes = 16 << 10, 1 << 10
-
-// dnsName matches a lowercase host name whose last label starts with a letter, unlike an IP address.
-var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // isConsoleSetting reports whether a field of Settings configures the console's address or ACME.
 func isConsoleSetting(path string) bool {
@@ -85,8 +81,12 @@ func checkConsoleName(st *catalog.State, name string) error {
 	if name == "" || name == st.Cluster.GetSettings().GetConsoleName() {
 		return nil
 	}
-	if !dnsName.MatchString(name) || !record.ValidAddress(name) {
+	if !record.IsDNSName(name) {
 		return resource.Invalidf("invalid console name %.80q (want a DNS name outside argon.internal, such as argon.example.com)", name)
+	}
+	for r := range st.RoutesOfHost(name) {
+		return resource.Errorf(resource.ReasonInUse, "console name %s is the host of route %s: choose another name",
+			name, record.QualifiedName(r))
 	}
 	for s := range st.Servers.Values() {
 		if record.SameAddress(s.GetAddress(), name) {
@@ -125,8 +125,8 @@ func checkACME(set *argonv1.Settings) error {
 		len(directory) > maxACMETextBytes {
 		return resource.Invalidf("invalid ACME directory (want an https URL without credentials)")
 	}
-	if set.GetConsoleName() == "" {
-		return resource.Invalidf("ACME requires a console name")
+	if set.GetConsoleName() == "" && set.GetAcmeHttpPort() != 0 {
+		return resource.Invalidf("the ACME challenge port applies only to the console, and requires a console name")
 	}
 	if a, err := mail.ParseAddress(email); email != "" && (err != nil || a.Address != email || len(email) > maxACMETextBytes) {
 		return resource.Invalidf("invalid ACME email address %.80q", email)
@@ -144,7 +144,7 @@ func checkChallengePort(st *catalog.State, port uint32) error {
 	if port > math.MaxUint16 {
 		return resource.Invalidf("invalid ACME challenge port %d (want 1-65535)", port)
 	}
-	if slices.Contains(layout.UnderlayOf(st, "").Ports, uint16(port)) {
+	if slices.Contains(layout.UnderlayOf(st, "").Ports, uint16(port)) || port == record.HTTPSPort && st.Routes.Len() > 0 {
 		return resource.Errorf(resource.ReasonInUse, "ACME challenge port %d is reserved for the cluster: choose another port", port)
 	}
 	for m := range st.MachinesAt(port) {
@@ -167,18 +167,18 @@ func (s Service) SetConsoleCertificate(
 	ctx context.Context, req *argonv1.SetConsoleCertificateRequest,
 ) (_ *argonv1.SetConsoleCertificateResponse, err error) {
 	env := s.Env
-	var c consolecert.Certificate
+	var c webcert.Certificate
 	if req.GetCertificatePem() != "" || req.GetKeyPem() != "" {
-		if c.TLS, err = consolecert.Parse([]byte(req.GetCertificatePem()), []byte(req.GetKeyPem()), env.Now()); err != nil {
+		if c.TLS, err = webcert.Parse([]byte(req.GetCertificatePem()), []byte(req.GetKeyPem()), env.Now()); err != nil {
 			return nil, resource.Invalidf("invalid console certificate: %w", err)
 		}
 	}
-	vault := consolecert.Vault{Store: env.Store, View: env.View, Keys: env.Secrets, Now: env.Now}
+	vault := webcert.Vault{Store: env.Store, View: env.View, Keys: env.Secrets, Now: env.Now}
 	err = env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		if err := checkUpload(st.Cluster.GetSettings(), c); err != nil {
 			return err
 		}
-		return vault.Put(ctx, st, txn, c)
+		return vault.Put(ctx, st, txn, webcert.ConsoleSecret, c)
 	})
 	if err != nil {
 		return nil, err
@@ -187,13 +187,13 @@ func (s Service) SetConsoleCertificate(
 	if err != nil {
 		return nil, resource.QuorumError(ctx, err)
 	}
-	return &argonv1.SetConsoleCertificateResponse{Console: cluster.GetConsole(), Warnings: consolecert.Warnings(cluster, env.Now())}, nil
+	return &argonv1.SetConsoleCertificateResponse{Console: cluster.GetConsole(), Warnings: webcert.Warnings(cluster, env.Now())}, nil
 }
 
-func checkUpload(set *argonv1.Settings, c consolecert.Certificate) error {
-	hosts := consolecert.Hosts(set)
+func checkUpload(set *argonv1.Settings, c webcert.Certificate) error {
+	hosts := webcert.Hosts(set)
 	switch {
-	case set.GetAcmeDirectory() != "":
+	case consoleip.UsesACME(set):
 		return resource.Errorf(resource.ReasonUnsuitable, "the console certificate is managed by ACME: clear the ACME directory first")
 	case c.TLS == nil:
 		return nil

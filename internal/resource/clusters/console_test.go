@@ -16,7 +16,7 @@ import (
 func TestConsoleSettingsAreValidated(t *testing.T) {
 	const directory = "https://acme.example.com/directory"
 	st := catalog.NewState()
-	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100", AcmeDirectory: directory}}
+	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100", ConsoleName: "console", AcmeDirectory: directory}}
 	st.FloatingIPs.Put("f", &catalogv1.FloatingIP{Meta: &argonv1.Meta{Id: "f", Name: "web"}, Spec: &argonv1.FloatingIPSpec{Ips: []string{"192.0.2.7"}}})
 	st.Machines.Put("m", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "m", Name: "web"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{ClusterPort: 8080}}}})
 	for i, c := range []struct {
@@ -30,7 +30,7 @@ func TestConsoleSettingsAreValidated(t *testing.T) {
 		{networks.CheckAddressUnused(st, resource.Object{}, netip.MustParseAddr("192.0.2.100")), "the console has"},
 		{checkACME(&argonv1.Settings{AcmeEmail: "a@example.com"}), "require an ACME directory"},
 		{checkACME(&argonv1.Settings{AcmeDirectory: "http://acme.example.com"}), "https"},
-		{checkACME(&argonv1.Settings{AcmeDirectory: directory}), "console name"},
+		{checkACME(&argonv1.Settings{AcmeDirectory: directory, AcmeHttpPort: 81}), "console name"},
 		{checkACME(&argonv1.Settings{AcmeDirectory: directory, ConsoleName: "a", AcmeCaPem: "text"}), "invalid ACME CA"},
 		{checkChallengePort(st, 7440), "reserved"},
 		{checkChallengePort(st, 8080), "published"},

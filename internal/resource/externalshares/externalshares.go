@@ -43,15 +43,15 @@ func plan(ctx context.Context, w standard.Write, old, e *catalogv1.ExternalShare
 	if err := checkWithdrawals(w.State, old, e); err != nil {
 		return err
 	}
-	spec, secret := e.GetSpec(), sharerecord.PasswordSecret(e)
-	password, keeps := spec.GetPassword(), spec.Password == nil && !w.Masks("spec.password") && spec.GetUsername() != ""
-	spec.Password = nil
-	if !keeps {
-		return secrets.StoreField(ctx, w, secret, password)
+	spec := e.GetSpec()
+	keeps := spec.Password == nil
+	password, err := secrets.TakeField(ctx, w, sharerecord.PasswordSecret(e), "spec.password", &spec.Password, spec.GetUsername() != "")
+	if err != nil {
+		return err
 	}
 	was, _ := sharerecord.Source(old.GetSpec()).Split()
 	is, _ := sharerecord.Source(spec).Split()
-	if was != is && catalog.NamedIn(&w.State.Secrets, record.InternalProject, secret) != nil {
+	if keeps && password != "" && was != is {
 		return resource.Invalidf("external share %s: the stored password is for %s: set the password when you change the host",
 			e.GetMeta().GetName(), was)
 	}

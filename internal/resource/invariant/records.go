@@ -2,8 +2,10 @@ package invariant
 
 import (
 	"errors"
+	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -34,6 +36,7 @@ func checkRecords(r *report, st *catalog.State) {
 	each(r, st, catalog.KindSecret, st.Secrets.Values(), noRules)
 	each(r, st, catalog.KindFirewallRule, st.Firewall.Values(), checkFirewallRule)
 	each(r, st, catalog.KindFloatingIP, st.FloatingIPs.Values(), checkFloatingIP)
+	each(r, st, catalog.KindRoute, st.Routes.Values(), checkRoute)
 	each(r, st, catalog.KindProject, st.Projects.Values(), checkProject)
 	each(r, st, catalog.KindBackupJob, st.BackupJobs.Values(), checkBackupJob)
 	each(r, st, catalog.KindTask, st.Tasks.Values(), checkTask)
@@ -46,6 +49,15 @@ func checkRecords(r *report, st *catalog.State) {
 
 // noRules is for a kind that has only the invariants of all records.
 func noRules[T any](subject, T) {}
+
+func checkRoute(s subject, r *catalogv1.Route) {
+	for other := range s.st.RoutesOfHost(r.GetSpec().GetHost()) {
+		samePath := strings.EqualFold(other.GetSpec().GetPathPrefix(), r.GetSpec().GetPathPrefix())
+		if other.GetMeta().GetId() != r.GetMeta().GetId() && (samePath || !s.st.Owns(other)) {
+			s.validate(fmt.Errorf("route %s has the same host, and the same path or another project", record.QualifiedName(other)))
+		}
+	}
+}
 
 func checkMachine(s subject, m *catalogv1.Machine) {
 	if m.GetRun().GetDesired() == removed {

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/notifiers"
+	"github.com/argon-cluster/argon/internal/resource/routes"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/shares"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -31,6 +32,8 @@ func All() standard.Kinds {
 		devicepools.Kind(),
 		externalshares.Kind(),
 		firewall.Kind(),
+		routes.DomainKind(),
+		routes.Kind(),
 		images.Kind(),
 		images.RegistryKind(),
 		machines.Kind(),

@@ -91,6 +91,9 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is reserved for ACME challenges: publish another port", is, word)
 		}
+		if port := p.GetClusterPort(); (port == record.HTTPPort || port == record.HTTPSPort) && !p.GetUdp() && st.Routes.Len() > 0 {
+			return resource.Errorf(resource.ReasonInUse, "%s: port %s is used by routes: create a route, or publish another port", is, word)
+		}
 		if !p.GetUdp() && slices.Contains(storePorts, uint16(p.GetClusterPort())) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: port %s is reserved for the Ceph daemons of store %s: publish another port",
@@ -129,6 +132,8 @@ func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 		return "etcd clients"
 	case etcd.AppPeerPort, etcd.AppPort:
 		return "the app etcd"
+	case layout.RelayPort:
+		return "routes"
 	case bus.Port:
 		return "app messaging"
 	}

@@ -1,6 +1,7 @@
 package secrets
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -33,6 +34,18 @@ func StoreField(ctx context.Context, w standard.Write, name, value string) error
 		return nil
 	}
 	return PutInternal(ctx, w.Env.Secrets, w.State, w.Txn, name, []byte(value), w.Env.Now())
+}
+
+// TakeField is like StoreField for the optional field at a path, which it clears. It returns the value that is now stored.
+// An absent field keeps the stored value, unless the mask names the field or the value is no longer needed.
+func TakeField(ctx context.Context, w standard.Write, name, path string, field **string, needed bool) (string, error) {
+	given := *field
+	if *field = nil; given == nil && needed && !w.Masks(path) {
+		stored, err := OpenInternal(ctx, w.Env.Secrets, w.State, name)
+		return string(stored), err
+	}
+	value := *cmp.Or(given, new(""))
+	return value, StoreField(ctx, w, name, value)
 }
 
 // DeleteInternal adds the deletion of an internal secret to a transaction, if the secret exists.

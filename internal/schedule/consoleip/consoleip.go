@@ -5,8 +5,10 @@ package consoleip
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -20,18 +22,31 @@ func Of(c *argonv1.Cluster) netip.Addr {
 	return ip
 }
 
-// ChallengePort returns the TCP port for ACME HTTP-01 challenges, or 0 if ACME is disabled.
+// UsesACME reports whether the console's certificate comes from an ACME CA.
+func UsesACME(set *argonv1.Settings) bool { return set.GetAcmeDirectory() != "" && set.GetConsoleName() != "" }
+
+// ChallengePort returns the TCP port for the console's HTTP-01 challenges, or 0 if it does not use ACME.
 func ChallengePort(set *argonv1.Settings) uint32 {
-	if set.GetAcmeDirectory() == "" {
+	if !UsesACME(set) {
 		return 0
 	}
-	return cmp.Or(set.GetAcmeHttpPort(), 80)
+	return cmp.Or(set.GetAcmeHttpPort(), record.HTTPPort)
 }
 
 // IsVoter reports whether a server is a voter and is meant to remain one. Such a server may see
 // passwords, and has the whole catalog.
 func IsVoter(s *argonv1.Server) bool {
 	return record.HasRole(s, record.RoleVote) && s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER
+}
+
+// ChallengeAddress returns the host and port on which a server answers the console's HTTP-01 challenges, or "".
+// The server that has the console IP answers there. Without a console IP, every voter answers.
+func ChallengeAddress(st *catalog.State, serverID string) string {
+	set, s := st.Cluster.GetSettings(), st.Servers.Get(serverID)
+	if !UsesACME(set) || !IsVoter(s) || set.GetConsoleIp() != "" && st.Cluster.GetConsole().GetServerId() != serverID {
+		return ""
+	}
+	return net.JoinHostPort(cmp.Or(set.GetConsoleIp(), s.GetAddress()), strconv.Itoa(int(ChallengePort(set))))
 }
 
 // CanHold reports whether a server is a voter, and ip is a host address in one of its subnets.

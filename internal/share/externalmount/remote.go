@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -47,7 +48,7 @@ func mountRemote(ctx context.Context, e share.External, readOnly bool, dir strin
 func reachableAddress(ctx context.Context, e share.External) (netip.Addr, error) {
 	port, _ := e.Option("port")
 	if port == "" || port == "0" {
-		port = map[share.Protocol]string{share.NFS: "2049", share.SMB: "445"}[e.Protocol]
+		port = map[share.Protocol]string{share.NFS: strconv.Itoa(share.Port), share.SMB: "445"}[e.Protocol]
 	}
 	err := errors.New("it has no address")
 	for _, address := range e.Addresses {
@@ -82,10 +83,11 @@ func parameters(e share.External, address netip.Addr, readOnly bool) []string {
 	return append(list, e.Options...)
 }
 
-// negotiate returns a detached mount. Like mount.nfs, it tries the versions of NFS from the newest to the oldest.
+// negotiate returns a detached mount. Like mount.nfs, it tries the versions of NFS from the newest to the oldest. It
+// omits 4.2, over which some servers return zeros instead of data; see fileserver.minorVersions.
 func negotiate(e share.External, parameters []string) (tree int, err error) {
 	named, _ := e.Option("vers", "nfsvers")
-	versions := map[string][]string{"": {"4.2", "4.1", "4.0", "3"}, "4": {"4.2", "4.1", "4.0"}}[named]
+	versions := map[string][]string{"": {"4.1", "4.0", "3"}, "4": {"4.1", "4.0"}}[named]
 	if _, hasMinor := e.Option("minorversion"); e.Protocol != share.NFS || hasMinor || versions == nil {
 		return create(e.Protocol, parameters)
 	}

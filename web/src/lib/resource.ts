@@ -22,6 +22,8 @@ interface Form<K extends Case> {
   command: string;
   /** The name of the kind in titles, if it differs from the command. */
   noun?: string;
+  /** Replaces the rule that the form shows for a name. */
+  nameHint?: string;
   /** Returns the form's fields, named by their paths in the spec if they can be edited. */
   fields(spec?: Kinds[K]["spec"]): Record<string, Field>;
   /** Returns the CLI's verb and arguments for a creation, if they are not "create NAME". */
@@ -124,7 +126,7 @@ export function resourceKind<K extends Case>(field: K, form: Form<K>) {
           ...(form.createWords?.(v) ?? ["create", v.name || "NAME"]),
           ...(form.createFlags?.(v) ?? []),
         ],
-        fields: { name: nameField, ...form.fields() },
+        fields: { name: { ...nameField, hint: form.nameHint ?? nameField.hint }, ...form.fields() },
         request: (v) => ({ name: v.name, spec: form.spec(v) }),
       }),
     /** Changes only the given fields. */

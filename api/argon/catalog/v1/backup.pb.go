@@ -52,6 +52,8 @@ type BackupDefinition struct {
 	ExternalShares []*ExternalShare `protobuf:"bytes,23,rep,name=external_shares,json=externalShares,proto3" json:"external_shares,omitempty"`
 	FirewallRules  []*FirewallRule  `protobuf:"bytes,15,rep,name=firewall_rules,json=firewallRules,proto3" json:"firewall_rules,omitempty"`
 	FloatingIps    []*FloatingIP    `protobuf:"bytes,16,rep,name=floating_ips,json=floatingIps,proto3" json:"floating_ips,omitempty"`
+	Domains        []*Domain        `protobuf:"bytes,24,rep,name=domains,proto3" json:"domains,omitempty"`
+	Routes         []*Route         `protobuf:"bytes,25,rep,name=routes,proto3" json:"routes,omitempty"`
 	Policies       []*BackupPolicy  `protobuf:"bytes,17,rep,name=policies,proto3" json:"policies,omitempty"`
 	// The machines and instances to which firewall rules and floating IPs refer, and the app's instances.
 	Machines []*v1.Meta `protobuf:"bytes,18,rep,name=machines,proto3" json:"machines,omitempty"`
@@ -226,6 +228,20 @@ func (x *BackupDefinition) GetFloatingIps() []*FloatingIP {
 	return nil
 }
 
+func (x *BackupDefinition) GetDomains() []*Domain {
+	if x != nil {
+		return x.Domains
+	}
+	return nil
+}
+
+func (x *BackupDefinition) GetRoutes() []*Route {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
 func (x *BackupDefinition) GetPolicies() []*BackupPolicy {
 	if x != nil {
 		return x.Policies
@@ -319,7 +335,7 @@ var File_argon_catalog_v1_backup_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1aargon/catalog/v1/app.proto\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x15argon/v1/backup.proto\x1a\x16argon/v1/cluster.proto\x1a\x13argon/v1/meta.proto\x1a\x1cargon/v1/share_service.proto\"\xad\f\n" +
+	"\x1dargon/catalog/v1/backup.proto\x12\x10argon.catalog.v1\x1a\x1aargon/catalog/v1/app.proto\x1a!argon/catalog/v1/checkpoint.proto\x1a\x1cargon/catalog/v1/image.proto\x1a\x1eargon/catalog/v1/machine.proto\x1a\x1eargon/catalog/v1/records.proto\x1a\x1dargon/catalog/v1/volume.proto\x1a\x15argon/v1/backup.proto\x1a\x16argon/v1/cluster.proto\x1a\x13argon/v1/meta.proto\x1a\x1cargon/v1/share_service.proto\"\x92\r\n" +
 	"\x10BackupDefinition\x123\n" +
 	"\amachine\x18\x01 \x01(\v2\x19.argon.catalog.v1.MachineR\amachine\x12<\n" +
 	"\n" +
@@ -342,7 +358,9 @@ const file_argon_catalog_v1_backup_proto_rawDesc = "" +
 	"\fdevice_pools\x18\x0e \x03(\v2\x1c.argon.catalog.v1.DevicePoolR\vdevicePools\x12H\n" +
 	"\x0fexternal_shares\x18\x17 \x03(\v2\x1f.argon.catalog.v1.ExternalShareR\x0eexternalShares\x12E\n" +
 	"\x0efirewall_rules\x18\x0f \x03(\v2\x1e.argon.catalog.v1.FirewallRuleR\rfirewallRules\x12?\n" +
-	"\ffloating_ips\x18\x10 \x03(\v2\x1c.argon.catalog.v1.FloatingIPR\vfloatingIps\x12:\n" +
+	"\ffloating_ips\x18\x10 \x03(\v2\x1c.argon.catalog.v1.FloatingIPR\vfloatingIps\x122\n" +
+	"\adomains\x18\x18 \x03(\v2\x18.argon.catalog.v1.DomainR\adomains\x12/\n" +
+	"\x06routes\x18\x19 \x03(\v2\x17.argon.catalog.v1.RouteR\x06routes\x12:\n" +
 	"\bpolicies\x18\x11 \x03(\v2\x1e.argon.catalog.v1.BackupPolicyR\bpolicies\x12*\n" +
 	"\bmachines\x18\x12 \x03(\v2\x0e.argon.v1.MetaR\bmachines\x121\n" +
 	"\acovered\x18\x13 \x03(\v2\x17.argon.v1.BackupSubjectR\acovered\x12S\n" +
@@ -397,10 +415,12 @@ var file_argon_catalog_v1_backup_proto_goTypes = []any{
 	(*ExternalShare)(nil),    // 18: argon.catalog.v1.ExternalShare
 	(*FirewallRule)(nil),     // 19: argon.catalog.v1.FirewallRule
 	(*FloatingIP)(nil),       // 20: argon.catalog.v1.FloatingIP
-	(*BackupPolicy)(nil),     // 21: argon.catalog.v1.BackupPolicy
-	(*v1.Meta)(nil),          // 22: argon.v1.Meta
-	(*v1.BackupSubject)(nil), // 23: argon.v1.BackupSubject
-	(*Registry)(nil),         // 24: argon.catalog.v1.Registry
+	(*Domain)(nil),           // 21: argon.catalog.v1.Domain
+	(*Route)(nil),            // 22: argon.catalog.v1.Route
+	(*BackupPolicy)(nil),     // 23: argon.catalog.v1.BackupPolicy
+	(*v1.Meta)(nil),          // 24: argon.v1.Meta
+	(*v1.BackupSubject)(nil), // 25: argon.v1.BackupSubject
+	(*Registry)(nil),         // 26: argon.catalog.v1.Registry
 }
 var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	5,  // 0: argon.catalog.v1.BackupDefinition.machine:type_name -> argon.catalog.v1.Machine
@@ -422,17 +442,19 @@ var file_argon_catalog_v1_backup_proto_depIdxs = []int32{
 	18, // 16: argon.catalog.v1.BackupDefinition.external_shares:type_name -> argon.catalog.v1.ExternalShare
 	19, // 17: argon.catalog.v1.BackupDefinition.firewall_rules:type_name -> argon.catalog.v1.FirewallRule
 	20, // 18: argon.catalog.v1.BackupDefinition.floating_ips:type_name -> argon.catalog.v1.FloatingIP
-	21, // 19: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
-	22, // 20: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
-	23, // 21: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
-	4,  // 22: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry
-	22, // 23: argon.catalog.v1.BackupSecret.meta:type_name -> argon.v1.Meta
-	24, // 24: argon.catalog.v1.BackupSecret.registry:type_name -> argon.catalog.v1.Registry
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	21, // 19: argon.catalog.v1.BackupDefinition.domains:type_name -> argon.catalog.v1.Domain
+	22, // 20: argon.catalog.v1.BackupDefinition.routes:type_name -> argon.catalog.v1.Route
+	23, // 21: argon.catalog.v1.BackupDefinition.policies:type_name -> argon.catalog.v1.BackupPolicy
+	24, // 22: argon.catalog.v1.BackupDefinition.machines:type_name -> argon.v1.Meta
+	25, // 23: argon.catalog.v1.BackupDefinition.covered:type_name -> argon.v1.BackupSubject
+	4,  // 24: argon.catalog.v1.BackupDefinition.covered_ids:type_name -> argon.catalog.v1.BackupDefinition.CoveredIdsEntry
+	24, // 25: argon.catalog.v1.BackupSecret.meta:type_name -> argon.v1.Meta
+	26, // 26: argon.catalog.v1.BackupSecret.registry:type_name -> argon.catalog.v1.Registry
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_backup_proto_init() }

@@ -131,6 +131,129 @@ func (x *ExternalShare) GetSpec() *v1.ExternalShareSpec {
 	return nil
 }
 
+type Route struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	Spec  *v1.RouteSpec          `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	// The leader writes the remaining fields to all routes of a host. An internal secret holds the certificate itself.
+	Certificate *v1.RouteCertificate `protobuf:"bytes,3,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// The token of a pending TLS-ALPN-01 challenge (RFC 8737).
+	ChallengeToken string `protobuf:"bytes,4,opt,name=challenge_token,json=challengeToken,proto3" json:"challenge_token,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Route) Reset() {
+	*x = Route{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Route) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Route) ProtoMessage() {}
+
+func (x *Route) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Route.ProtoReflect.Descriptor instead.
+func (*Route) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Route) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Route) GetSpec() *v1.RouteSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *Route) GetCertificate() *v1.RouteCertificate {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *Route) GetChallengeToken() string {
+	if x != nil {
+		return x.ChallengeToken
+	}
+	return ""
+}
+
+type Domain struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
+	// Internal secrets hold the key and the DNS provider's settings.
+	Spec          *v1.DomainSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Domain) Reset() {
+	*x = Domain{}
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Domain) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Domain) ProtoMessage() {}
+
+func (x *Domain) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Domain.ProtoReflect.Descriptor instead.
+func (*Domain) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Domain) GetMeta() *v1.Meta {
+	if x != nil {
+		return x.Meta
+	}
+	return nil
+}
+
+func (x *Domain) GetSpec() *v1.DomainSpec {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
 type BackupPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Meta  *v1.Meta               `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -143,7 +266,7 @@ type BackupPolicy struct {
 
 func (x *BackupPolicy) Reset() {
 	*x = BackupPolicy{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -155,7 +278,7 @@ func (x *BackupPolicy) String() string {
 func (*BackupPolicy) ProtoMessage() {}
 
 func (x *BackupPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[2]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -168,7 +291,7 @@ func (x *BackupPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPolicy.ProtoReflect.Descriptor instead.
 func (*BackupPolicy) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{2}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BackupPolicy) GetMeta() *v1.Meta {
@@ -202,7 +325,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -214,7 +337,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[3]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -227,7 +350,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{3}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Group) GetMeta() *v1.Meta {
@@ -257,7 +380,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -269,7 +392,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[4]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -282,7 +405,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{4}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Network) GetMeta() *v1.Meta {
@@ -317,7 +440,7 @@ type FirewallRule struct {
 
 func (x *FirewallRule) Reset() {
 	*x = FirewallRule{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -329,7 +452,7 @@ func (x *FirewallRule) String() string {
 func (*FirewallRule) ProtoMessage() {}
 
 func (x *FirewallRule) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -342,7 +465,7 @@ func (x *FirewallRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FirewallRule.ProtoReflect.Descriptor instead.
 func (*FirewallRule) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{5}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FirewallRule) GetMeta() *v1.Meta {
@@ -375,7 +498,7 @@ type FloatingIP struct {
 
 func (x *FloatingIP) Reset() {
 	*x = FloatingIP{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -387,7 +510,7 @@ func (x *FloatingIP) String() string {
 func (*FloatingIP) ProtoMessage() {}
 
 func (x *FloatingIP) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -400,7 +523,7 @@ func (x *FloatingIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingIP.ProtoReflect.Descriptor instead.
 func (*FloatingIP) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{6}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FloatingIP) GetMeta() *v1.Meta {
@@ -444,7 +567,7 @@ type FloatingIPRelease struct {
 
 func (x *FloatingIPRelease) Reset() {
 	*x = FloatingIPRelease{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +579,7 @@ func (x *FloatingIPRelease) String() string {
 func (*FloatingIPRelease) ProtoMessage() {}
 
 func (x *FloatingIPRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[7]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +592,7 @@ func (x *FloatingIPRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FloatingIPRelease.ProtoReflect.Descriptor instead.
 func (*FloatingIPRelease) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{7}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FloatingIPRelease) GetServerId() string {
@@ -501,7 +624,7 @@ type Notifier struct {
 
 func (x *Notifier) Reset() {
 	*x = Notifier{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +636,7 @@ func (x *Notifier) String() string {
 func (*Notifier) ProtoMessage() {}
 
 func (x *Notifier) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[8]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +649,7 @@ func (x *Notifier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notifier.ProtoReflect.Descriptor instead.
 func (*Notifier) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{8}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Notifier) GetMeta() *v1.Meta {
@@ -576,7 +699,7 @@ type Project struct {
 
 func (x *Project) Reset() {
 	*x = Project{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -588,7 +711,7 @@ func (x *Project) String() string {
 func (*Project) ProtoMessage() {}
 
 func (x *Project) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[9]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -601,7 +724,7 @@ func (x *Project) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Project.ProtoReflect.Descriptor instead.
 func (*Project) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{9}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Project) GetMeta() *v1.Meta {
@@ -642,7 +765,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +777,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[10]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +790,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{10}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *User) GetMeta() *v1.Meta {
@@ -734,7 +857,7 @@ type BackupTarget struct {
 
 func (x *BackupTarget) Reset() {
 	*x = BackupTarget{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +869,7 @@ func (x *BackupTarget) String() string {
 func (*BackupTarget) ProtoMessage() {}
 
 func (x *BackupTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[11]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +882,7 @@ func (x *BackupTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupTarget.ProtoReflect.Descriptor instead.
 func (*BackupTarget) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{11}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackupTarget) GetMeta() *v1.Meta {
@@ -833,7 +956,7 @@ type Secret struct {
 
 func (x *Secret) Reset() {
 	*x = Secret{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -845,7 +968,7 @@ func (x *Secret) String() string {
 func (*Secret) ProtoMessage() {}
 
 func (x *Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[12]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -858,7 +981,7 @@ func (x *Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Secret.ProtoReflect.Descriptor instead.
 func (*Secret) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{12}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Secret) GetMeta() *v1.Meta {
@@ -907,7 +1030,7 @@ type Registry struct {
 
 func (x *Registry) Reset() {
 	*x = Registry{}
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[13]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1042,7 @@ func (x *Registry) String() string {
 func (*Registry) ProtoMessage() {}
 
 func (x *Registry) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_records_proto_msgTypes[13]
+	mi := &file_argon_catalog_v1_records_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1055,7 @@ func (x *Registry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registry.ProtoReflect.Descriptor instead.
 func (*Registry) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{13}
+	return file_argon_catalog_v1_records_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Registry) GetHost() string {
@@ -974,14 +1097,22 @@ var File_argon_catalog_v1_records_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_records_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x1dargon/v1/external_share.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x15argon/v1/secret.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
+	"\x1eargon/catalog/v1/records.proto\x12\x10argon.catalog.v1\x1a\x15argon/v1/access.proto\x1a\x15argon/v1/backup.proto\x1a\x1aargon/v1/device_pool.proto\x1a\x1dargon/v1/external_share.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x13argon/v1/meta.proto\x1a\x16argon/v1/network.proto\x1a\x1fargon/v1/notifier_service.proto\x1a\x14argon/v1/route.proto\x1a\x15argon/v1/secret.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"^\n" +
 	"\n" +
 	"DevicePool\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12,\n" +
 	"\x04spec\x18\x02 \x01(\v2\x18.argon.v1.DevicePoolSpecR\x04spec\"d\n" +
 	"\rExternalShare\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12/\n" +
-	"\x04spec\x18\x02 \x01(\v2\x1b.argon.v1.ExternalShareSpecR\x04spec\"\x9c\x01\n" +
+	"\x04spec\x18\x02 \x01(\v2\x1b.argon.v1.ExternalShareSpecR\x04spec\"\xbb\x01\n" +
+	"\x05Route\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12'\n" +
+	"\x04spec\x18\x02 \x01(\v2\x13.argon.v1.RouteSpecR\x04spec\x12<\n" +
+	"\vcertificate\x18\x03 \x01(\v2\x1a.argon.v1.RouteCertificateR\vcertificate\x12'\n" +
+	"\x0fchallenge_token\x18\x04 \x01(\tR\x0echallengeToken\"V\n" +
+	"\x06Domain\x12\"\n" +
+	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12(\n" +
+	"\x04spec\x18\x02 \x01(\v2\x14.argon.v1.DomainSpecR\x04spec\"\x9c\x01\n" +
 	"\fBackupPolicy\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.argon.v1.BackupPolicySpecR\x04spec\x128\n" +
@@ -1059,79 +1190,89 @@ func file_argon_catalog_v1_records_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_records_proto_rawDescData
 }
 
-var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_argon_catalog_v1_records_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_argon_catalog_v1_records_proto_goTypes = []any{
 	(*DevicePool)(nil),            // 0: argon.catalog.v1.DevicePool
 	(*ExternalShare)(nil),         // 1: argon.catalog.v1.ExternalShare
-	(*BackupPolicy)(nil),          // 2: argon.catalog.v1.BackupPolicy
-	(*Group)(nil),                 // 3: argon.catalog.v1.Group
-	(*Network)(nil),               // 4: argon.catalog.v1.Network
-	(*FirewallRule)(nil),          // 5: argon.catalog.v1.FirewallRule
-	(*FloatingIP)(nil),            // 6: argon.catalog.v1.FloatingIP
-	(*FloatingIPRelease)(nil),     // 7: argon.catalog.v1.FloatingIPRelease
-	(*Notifier)(nil),              // 8: argon.catalog.v1.Notifier
-	(*Project)(nil),               // 9: argon.catalog.v1.Project
-	(*User)(nil),                  // 10: argon.catalog.v1.User
-	(*BackupTarget)(nil),          // 11: argon.catalog.v1.BackupTarget
-	(*Secret)(nil),                // 12: argon.catalog.v1.Secret
-	(*Registry)(nil),              // 13: argon.catalog.v1.Registry
-	(*v1.Meta)(nil),               // 14: argon.v1.Meta
-	(*v1.DevicePoolSpec)(nil),     // 15: argon.v1.DevicePoolSpec
-	(*v1.ExternalShareSpec)(nil),  // 16: argon.v1.ExternalShareSpec
-	(*v1.BackupPolicySpec)(nil),   // 17: argon.v1.BackupPolicySpec
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*v1.GroupSpec)(nil),          // 19: argon.v1.GroupSpec
-	(*v1.NetworkSpec)(nil),        // 20: argon.v1.NetworkSpec
-	(*v1.FirewallRuleSpec)(nil),   // 21: argon.v1.FirewallRuleSpec
-	(*v1.FloatingIPSpec)(nil),     // 22: argon.v1.FloatingIPSpec
-	(*v1.NotifierSpec)(nil),       // 23: argon.v1.NotifierSpec
-	(*v1.Incident)(nil),           // 24: argon.v1.Incident
-	(*v1.ProjectSpec)(nil),        // 25: argon.v1.ProjectSpec
-	(*v1.UserSpec)(nil),           // 26: argon.v1.UserSpec
-	(*v1.OidcIdentity)(nil),       // 27: argon.v1.OidcIdentity
-	(*v1.BackupTargetSpec)(nil),   // 28: argon.v1.BackupTargetSpec
-	(*v1.SecretValue)(nil),        // 29: argon.v1.SecretValue
-	(*v1.SecretSpec)(nil),         // 30: argon.v1.SecretSpec
+	(*Route)(nil),                 // 2: argon.catalog.v1.Route
+	(*Domain)(nil),                // 3: argon.catalog.v1.Domain
+	(*BackupPolicy)(nil),          // 4: argon.catalog.v1.BackupPolicy
+	(*Group)(nil),                 // 5: argon.catalog.v1.Group
+	(*Network)(nil),               // 6: argon.catalog.v1.Network
+	(*FirewallRule)(nil),          // 7: argon.catalog.v1.FirewallRule
+	(*FloatingIP)(nil),            // 8: argon.catalog.v1.FloatingIP
+	(*FloatingIPRelease)(nil),     // 9: argon.catalog.v1.FloatingIPRelease
+	(*Notifier)(nil),              // 10: argon.catalog.v1.Notifier
+	(*Project)(nil),               // 11: argon.catalog.v1.Project
+	(*User)(nil),                  // 12: argon.catalog.v1.User
+	(*BackupTarget)(nil),          // 13: argon.catalog.v1.BackupTarget
+	(*Secret)(nil),                // 14: argon.catalog.v1.Secret
+	(*Registry)(nil),              // 15: argon.catalog.v1.Registry
+	(*v1.Meta)(nil),               // 16: argon.v1.Meta
+	(*v1.DevicePoolSpec)(nil),     // 17: argon.v1.DevicePoolSpec
+	(*v1.ExternalShareSpec)(nil),  // 18: argon.v1.ExternalShareSpec
+	(*v1.RouteSpec)(nil),          // 19: argon.v1.RouteSpec
+	(*v1.RouteCertificate)(nil),   // 20: argon.v1.RouteCertificate
+	(*v1.DomainSpec)(nil),         // 21: argon.v1.DomainSpec
+	(*v1.BackupPolicySpec)(nil),   // 22: argon.v1.BackupPolicySpec
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(*v1.GroupSpec)(nil),          // 24: argon.v1.GroupSpec
+	(*v1.NetworkSpec)(nil),        // 25: argon.v1.NetworkSpec
+	(*v1.FirewallRuleSpec)(nil),   // 26: argon.v1.FirewallRuleSpec
+	(*v1.FloatingIPSpec)(nil),     // 27: argon.v1.FloatingIPSpec
+	(*v1.NotifierSpec)(nil),       // 28: argon.v1.NotifierSpec
+	(*v1.Incident)(nil),           // 29: argon.v1.Incident
+	(*v1.ProjectSpec)(nil),        // 30: argon.v1.ProjectSpec
+	(*v1.UserSpec)(nil),           // 31: argon.v1.UserSpec
+	(*v1.OidcIdentity)(nil),       // 32: argon.v1.OidcIdentity
+	(*v1.BackupTargetSpec)(nil),   // 33: argon.v1.BackupTargetSpec
+	(*v1.SecretValue)(nil),        // 34: argon.v1.SecretValue
+	(*v1.SecretSpec)(nil),         // 35: argon.v1.SecretSpec
 }
 var file_argon_catalog_v1_records_proto_depIdxs = []int32{
-	14, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
-	15, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
-	14, // 2: argon.catalog.v1.ExternalShare.meta:type_name -> argon.v1.Meta
-	16, // 3: argon.catalog.v1.ExternalShare.spec:type_name -> argon.v1.ExternalShareSpec
-	14, // 4: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
-	17, // 5: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
-	18, // 6: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
-	14, // 7: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
-	19, // 8: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
-	14, // 9: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
-	20, // 10: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
-	14, // 11: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
-	21, // 12: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
-	14, // 13: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
-	22, // 14: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
-	7,  // 15: argon.catalog.v1.FloatingIP.pending_releases:type_name -> argon.catalog.v1.FloatingIPRelease
-	14, // 16: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
-	23, // 17: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
-	24, // 18: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
-	18, // 19: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
-	14, // 20: argon.catalog.v1.Project.meta:type_name -> argon.v1.Meta
-	25, // 21: argon.catalog.v1.Project.spec:type_name -> argon.v1.ProjectSpec
-	14, // 22: argon.catalog.v1.User.meta:type_name -> argon.v1.Meta
-	26, // 23: argon.catalog.v1.User.spec:type_name -> argon.v1.UserSpec
-	27, // 24: argon.catalog.v1.User.oidc:type_name -> argon.v1.OidcIdentity
-	14, // 25: argon.catalog.v1.BackupTarget.meta:type_name -> argon.v1.Meta
-	28, // 26: argon.catalog.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
-	18, // 27: argon.catalog.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
-	18, // 28: argon.catalog.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
-	14, // 29: argon.catalog.v1.Secret.meta:type_name -> argon.v1.Meta
-	29, // 30: argon.catalog.v1.Secret.values:type_name -> argon.v1.SecretValue
-	13, // 31: argon.catalog.v1.Secret.registry:type_name -> argon.catalog.v1.Registry
-	30, // 32: argon.catalog.v1.Secret.spec:type_name -> argon.v1.SecretSpec
-	33, // [33:33] is the sub-list for method output_type
-	33, // [33:33] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	16, // 0: argon.catalog.v1.DevicePool.meta:type_name -> argon.v1.Meta
+	17, // 1: argon.catalog.v1.DevicePool.spec:type_name -> argon.v1.DevicePoolSpec
+	16, // 2: argon.catalog.v1.ExternalShare.meta:type_name -> argon.v1.Meta
+	18, // 3: argon.catalog.v1.ExternalShare.spec:type_name -> argon.v1.ExternalShareSpec
+	16, // 4: argon.catalog.v1.Route.meta:type_name -> argon.v1.Meta
+	19, // 5: argon.catalog.v1.Route.spec:type_name -> argon.v1.RouteSpec
+	20, // 6: argon.catalog.v1.Route.certificate:type_name -> argon.v1.RouteCertificate
+	16, // 7: argon.catalog.v1.Domain.meta:type_name -> argon.v1.Meta
+	21, // 8: argon.catalog.v1.Domain.spec:type_name -> argon.v1.DomainSpec
+	16, // 9: argon.catalog.v1.BackupPolicy.meta:type_name -> argon.v1.Meta
+	22, // 10: argon.catalog.v1.BackupPolicy.spec:type_name -> argon.v1.BackupPolicySpec
+	23, // 11: argon.catalog.v1.BackupPolicy.scheduled:type_name -> google.protobuf.Timestamp
+	16, // 12: argon.catalog.v1.Group.meta:type_name -> argon.v1.Meta
+	24, // 13: argon.catalog.v1.Group.spec:type_name -> argon.v1.GroupSpec
+	16, // 14: argon.catalog.v1.Network.meta:type_name -> argon.v1.Meta
+	25, // 15: argon.catalog.v1.Network.spec:type_name -> argon.v1.NetworkSpec
+	16, // 16: argon.catalog.v1.FirewallRule.meta:type_name -> argon.v1.Meta
+	26, // 17: argon.catalog.v1.FirewallRule.spec:type_name -> argon.v1.FirewallRuleSpec
+	16, // 18: argon.catalog.v1.FloatingIP.meta:type_name -> argon.v1.Meta
+	27, // 19: argon.catalog.v1.FloatingIP.spec:type_name -> argon.v1.FloatingIPSpec
+	9,  // 20: argon.catalog.v1.FloatingIP.pending_releases:type_name -> argon.catalog.v1.FloatingIPRelease
+	16, // 21: argon.catalog.v1.Notifier.meta:type_name -> argon.v1.Meta
+	28, // 22: argon.catalog.v1.Notifier.spec:type_name -> argon.v1.NotifierSpec
+	29, // 23: argon.catalog.v1.Notifier.open_incidents:type_name -> argon.v1.Incident
+	23, // 24: argon.catalog.v1.Notifier.last_sent:type_name -> google.protobuf.Timestamp
+	16, // 25: argon.catalog.v1.Project.meta:type_name -> argon.v1.Meta
+	30, // 26: argon.catalog.v1.Project.spec:type_name -> argon.v1.ProjectSpec
+	16, // 27: argon.catalog.v1.User.meta:type_name -> argon.v1.Meta
+	31, // 28: argon.catalog.v1.User.spec:type_name -> argon.v1.UserSpec
+	32, // 29: argon.catalog.v1.User.oidc:type_name -> argon.v1.OidcIdentity
+	16, // 30: argon.catalog.v1.BackupTarget.meta:type_name -> argon.v1.Meta
+	33, // 31: argon.catalog.v1.BackupTarget.spec:type_name -> argon.v1.BackupTargetSpec
+	23, // 32: argon.catalog.v1.BackupTarget.verify_scheduled:type_name -> google.protobuf.Timestamp
+	23, // 33: argon.catalog.v1.BackupTarget.prune_scheduled:type_name -> google.protobuf.Timestamp
+	16, // 34: argon.catalog.v1.Secret.meta:type_name -> argon.v1.Meta
+	34, // 35: argon.catalog.v1.Secret.values:type_name -> argon.v1.SecretValue
+	15, // 36: argon.catalog.v1.Secret.registry:type_name -> argon.catalog.v1.Registry
+	35, // 37: argon.catalog.v1.Secret.spec:type_name -> argon.v1.SecretSpec
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_records_proto_init() }
@@ -1145,7 +1286,7 @@ func file_argon_catalog_v1_records_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_records_proto_rawDesc), len(file_argon_catalog_v1_records_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -84,6 +84,102 @@ func (HostResourceType) EnumDescriptor() ([]byte, []int) {
 	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{0}
 }
 
+type ReadAccessLogRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RouteId       string                 `protobuf:"bytes,1,opt,name=route_id,json=routeId,proto3" json:"route_id,omitempty"`
+	Lines         uint32                 `protobuf:"varint,2,opt,name=lines,proto3" json:"lines,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadAccessLogRequest) Reset() {
+	*x = ReadAccessLogRequest{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadAccessLogRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadAccessLogRequest) ProtoMessage() {}
+
+func (x *ReadAccessLogRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadAccessLogRequest.ProtoReflect.Descriptor instead.
+func (*ReadAccessLogRequest) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ReadAccessLogRequest) GetRouteId() string {
+	if x != nil {
+		return x.RouteId
+	}
+	return ""
+}
+
+func (x *ReadAccessLogRequest) GetLines() uint32 {
+	if x != nil {
+		return x.Lines
+	}
+	return 0
+}
+
+type ReadAccessLogResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Requests      []*v1.RouteRequest     `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadAccessLogResponse) Reset() {
+	*x = ReadAccessLogResponse{}
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadAccessLogResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadAccessLogResponse) ProtoMessage() {}
+
+func (x *ReadAccessLogResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadAccessLogResponse.ProtoReflect.Descriptor instead.
+func (*ReadAccessLogResponse) Descriptor() ([]byte, []int) {
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ReadAccessLogResponse) GetRequests() []*v1.RouteRequest {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
 type SignAppCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the instance's machine record.
@@ -96,7 +192,7 @@ type SignAppCertificateRequest struct {
 
 func (x *SignAppCertificateRequest) Reset() {
 	*x = SignAppCertificateRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[0]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -108,7 +204,7 @@ func (x *SignAppCertificateRequest) String() string {
 func (*SignAppCertificateRequest) ProtoMessage() {}
 
 func (x *SignAppCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[0]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -121,7 +217,7 @@ func (x *SignAppCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignAppCertificateRequest.ProtoReflect.Descriptor instead.
 func (*SignAppCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{0}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SignAppCertificateRequest) GetMachineId() string {
@@ -150,7 +246,7 @@ type SignAppCertificateResponse struct {
 
 func (x *SignAppCertificateResponse) Reset() {
 	*x = SignAppCertificateResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[1]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -162,7 +258,7 @@ func (x *SignAppCertificateResponse) String() string {
 func (*SignAppCertificateResponse) ProtoMessage() {}
 
 func (x *SignAppCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[1]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -175,7 +271,7 @@ func (x *SignAppCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignAppCertificateResponse.ProtoReflect.Descriptor instead.
 func (*SignAppCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SignAppCertificateResponse) GetCertificate() []byte {
@@ -207,7 +303,7 @@ type MapSnapshotRequest struct {
 
 func (x *MapSnapshotRequest) Reset() {
 	*x = MapSnapshotRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -219,7 +315,7 @@ func (x *MapSnapshotRequest) String() string {
 func (*MapSnapshotRequest) ProtoMessage() {}
 
 func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[2]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -232,7 +328,7 @@ func (x *MapSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*MapSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MapSnapshotRequest) GetVolumeId() string {
@@ -287,7 +383,7 @@ type MapSnapshotResponse struct {
 
 func (x *MapSnapshotResponse) Reset() {
 	*x = MapSnapshotResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -299,7 +395,7 @@ func (x *MapSnapshotResponse) String() string {
 func (*MapSnapshotResponse) ProtoMessage() {}
 
 func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[3]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -312,7 +408,7 @@ func (x *MapSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*MapSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MapSnapshotResponse) GetBitmap() []byte {
@@ -335,7 +431,7 @@ type ReadSnapshotRequest struct {
 
 func (x *ReadSnapshotRequest) Reset() {
 	*x = ReadSnapshotRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[4]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +443,7 @@ func (x *ReadSnapshotRequest) String() string {
 func (*ReadSnapshotRequest) ProtoMessage() {}
 
 func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[4]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +456,7 @@ func (x *ReadSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadSnapshotRequest) GetVolumeId() string {
@@ -407,7 +503,7 @@ type ReadSnapshotResponse struct {
 
 func (x *ReadSnapshotResponse) Reset() {
 	*x = ReadSnapshotResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[5]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +515,7 @@ func (x *ReadSnapshotResponse) String() string {
 func (*ReadSnapshotResponse) ProtoMessage() {}
 
 func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[5]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +528,7 @@ func (x *ReadSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadSnapshotResponse) GetData() []byte {
@@ -453,7 +549,7 @@ type MapRestoreRequest struct {
 
 func (x *MapRestoreRequest) Reset() {
 	*x = MapRestoreRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[6]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -465,7 +561,7 @@ func (x *MapRestoreRequest) String() string {
 func (*MapRestoreRequest) ProtoMessage() {}
 
 func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[6]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -478,7 +574,7 @@ func (x *MapRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreRequest.ProtoReflect.Descriptor instead.
 func (*MapRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MapRestoreRequest) GetVolumeId() string {
@@ -512,7 +608,7 @@ type MapRestoreResponse struct {
 
 func (x *MapRestoreResponse) Reset() {
 	*x = MapRestoreResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +620,7 @@ func (x *MapRestoreResponse) String() string {
 func (*MapRestoreResponse) ProtoMessage() {}
 
 func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +633,7 @@ func (x *MapRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapRestoreResponse.ProtoReflect.Descriptor instead.
 func (*MapRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MapRestoreResponse) GetBitmap() []byte {
@@ -557,7 +653,7 @@ type ReadRestoreRequest struct {
 
 func (x *ReadRestoreRequest) Reset() {
 	*x = ReadRestoreRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +665,7 @@ func (x *ReadRestoreRequest) String() string {
 func (*ReadRestoreRequest) ProtoMessage() {}
 
 func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +678,7 @@ func (x *ReadRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ReadRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReadRestoreRequest) GetVolumeId() string {
@@ -608,7 +704,7 @@ type ReadRestoreResponse struct {
 
 func (x *ReadRestoreResponse) Reset() {
 	*x = ReadRestoreResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -620,7 +716,7 @@ func (x *ReadRestoreResponse) String() string {
 func (*ReadRestoreResponse) ProtoMessage() {}
 
 func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -633,7 +729,7 @@ func (x *ReadRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRestoreResponse.ProtoReflect.Descriptor instead.
 func (*ReadRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReadRestoreResponse) GetData() []byte {
@@ -652,7 +748,7 @@ type FetchImageRequest struct {
 
 func (x *FetchImageRequest) Reset() {
 	*x = FetchImageRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +760,7 @@ func (x *FetchImageRequest) String() string {
 func (*FetchImageRequest) ProtoMessage() {}
 
 func (x *FetchImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +773,7 @@ func (x *FetchImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchImageRequest.ProtoReflect.Descriptor instead.
 func (*FetchImageRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FetchImageRequest) GetId() string {
@@ -698,7 +794,7 @@ type FetchImageResponse struct {
 
 func (x *FetchImageResponse) Reset() {
 	*x = FetchImageResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +806,7 @@ func (x *FetchImageResponse) String() string {
 func (*FetchImageResponse) ProtoMessage() {}
 
 func (x *FetchImageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +819,7 @@ func (x *FetchImageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchImageResponse.ProtoReflect.Descriptor instead.
 func (*FetchImageResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FetchImageResponse) GetOffset() uint64 {
@@ -752,7 +848,7 @@ type CheckImageAccessRequest struct {
 
 func (x *CheckImageAccessRequest) Reset() {
 	*x = CheckImageAccessRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +860,7 @@ func (x *CheckImageAccessRequest) String() string {
 func (*CheckImageAccessRequest) ProtoMessage() {}
 
 func (x *CheckImageAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +873,7 @@ func (x *CheckImageAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckImageAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckImageAccessRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CheckImageAccessRequest) GetId() string {
@@ -802,7 +898,7 @@ type CheckImageAccessResponse struct {
 
 func (x *CheckImageAccessResponse) Reset() {
 	*x = CheckImageAccessResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +910,7 @@ func (x *CheckImageAccessResponse) String() string {
 func (*CheckImageAccessResponse) ProtoMessage() {}
 
 func (x *CheckImageAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +923,7 @@ func (x *CheckImageAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckImageAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckImageAccessResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 type CheckXenBootRequest struct {
@@ -840,7 +936,7 @@ type CheckXenBootRequest struct {
 
 func (x *CheckXenBootRequest) Reset() {
 	*x = CheckXenBootRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +948,7 @@ func (x *CheckXenBootRequest) String() string {
 func (*CheckXenBootRequest) ProtoMessage() {}
 
 func (x *CheckXenBootRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +961,7 @@ func (x *CheckXenBootRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckXenBootRequest.ProtoReflect.Descriptor instead.
 func (*CheckXenBootRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckXenBootRequest) GetId() string {
@@ -889,7 +985,7 @@ type CheckXenBootResponse struct {
 
 func (x *CheckXenBootResponse) Reset() {
 	*x = CheckXenBootResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +997,7 @@ func (x *CheckXenBootResponse) String() string {
 func (*CheckXenBootResponse) ProtoMessage() {}
 
 func (x *CheckXenBootResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1010,7 @@ func (x *CheckXenBootResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckXenBootResponse.ProtoReflect.Descriptor instead.
 func (*CheckXenBootResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckXenBootResponse) GetLacksGrubConfig() bool {
@@ -948,7 +1044,7 @@ type PushSamplesRequest struct {
 
 func (x *PushSamplesRequest) Reset() {
 	*x = PushSamplesRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1056,7 @@ func (x *PushSamplesRequest) String() string {
 func (*PushSamplesRequest) ProtoMessage() {}
 
 func (x *PushSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1069,7 @@ func (x *PushSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushSamplesRequest.ProtoReflect.Descriptor instead.
 func (*PushSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PushSamplesRequest) GetSeries() []*Series {
@@ -991,7 +1087,7 @@ type PushSamplesResponse struct {
 
 func (x *PushSamplesResponse) Reset() {
 	*x = PushSamplesResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1099,7 @@ func (x *PushSamplesResponse) String() string {
 func (*PushSamplesResponse) ProtoMessage() {}
 
 func (x *PushSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1112,7 @@ func (x *PushSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PushSamplesResponse.ProtoReflect.Descriptor instead.
 func (*PushSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 type FetchSamplesRequest struct {
@@ -1034,7 +1130,7 @@ type FetchSamplesRequest struct {
 
 func (x *FetchSamplesRequest) Reset() {
 	*x = FetchSamplesRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1142,7 @@ func (x *FetchSamplesRequest) String() string {
 func (*FetchSamplesRequest) ProtoMessage() {}
 
 func (x *FetchSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1155,7 @@ func (x *FetchSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSamplesRequest.ProtoReflect.Descriptor instead.
 func (*FetchSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FetchSamplesRequest) GetIds() []string {
@@ -1100,7 +1196,7 @@ type FetchSamplesResponse struct {
 
 func (x *FetchSamplesResponse) Reset() {
 	*x = FetchSamplesResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1208,7 @@ func (x *FetchSamplesResponse) String() string {
 func (*FetchSamplesResponse) ProtoMessage() {}
 
 func (x *FetchSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1221,7 @@ func (x *FetchSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSamplesResponse.ProtoReflect.Descriptor instead.
 func (*FetchSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FetchSamplesResponse) GetSeries() []*Series {
@@ -1151,7 +1247,7 @@ type FetchSecretKeyRequest struct {
 
 func (x *FetchSecretKeyRequest) Reset() {
 	*x = FetchSecretKeyRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1163,7 +1259,7 @@ func (x *FetchSecretKeyRequest) String() string {
 func (*FetchSecretKeyRequest) ProtoMessage() {}
 
 func (x *FetchSecretKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1176,7 +1272,7 @@ func (x *FetchSecretKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretKeyRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FetchSecretKeyRequest) GetId() string {
@@ -1195,7 +1291,7 @@ type FetchSecretKeyResponse struct {
 
 func (x *FetchSecretKeyResponse) Reset() {
 	*x = FetchSecretKeyResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1303,7 @@ func (x *FetchSecretKeyResponse) String() string {
 func (*FetchSecretKeyResponse) ProtoMessage() {}
 
 func (x *FetchSecretKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1316,7 @@ func (x *FetchSecretKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretKeyResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FetchSecretKeyResponse) GetKey() []byte {
@@ -1245,7 +1341,7 @@ type FetchSecretValueRequest struct {
 
 func (x *FetchSecretValueRequest) Reset() {
 	*x = FetchSecretValueRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1257,7 +1353,7 @@ func (x *FetchSecretValueRequest) String() string {
 func (*FetchSecretValueRequest) ProtoMessage() {}
 
 func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1270,7 +1366,7 @@ func (x *FetchSecretValueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretValueRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretValueRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FetchSecretValueRequest) GetMachineId() string {
@@ -1310,7 +1406,7 @@ type FetchSecretValueResponse struct {
 
 func (x *FetchSecretValueResponse) Reset() {
 	*x = FetchSecretValueResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1418,7 @@ func (x *FetchSecretValueResponse) String() string {
 func (*FetchSecretValueResponse) ProtoMessage() {}
 
 func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1431,7 @@ func (x *FetchSecretValueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretValueResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretValueResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FetchSecretValueResponse) GetValue() []byte {
@@ -1354,7 +1450,7 @@ type FetchDiskKeyRequest struct {
 
 func (x *FetchDiskKeyRequest) Reset() {
 	*x = FetchDiskKeyRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1462,7 @@ func (x *FetchDiskKeyRequest) String() string {
 func (*FetchDiskKeyRequest) ProtoMessage() {}
 
 func (x *FetchDiskKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1475,7 @@ func (x *FetchDiskKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchDiskKeyRequest.ProtoReflect.Descriptor instead.
 func (*FetchDiskKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FetchDiskKeyRequest) GetKeyId() string {
@@ -1398,7 +1494,7 @@ type FetchDiskKeyResponse struct {
 
 func (x *FetchDiskKeyResponse) Reset() {
 	*x = FetchDiskKeyResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1506,7 @@ func (x *FetchDiskKeyResponse) String() string {
 func (*FetchDiskKeyResponse) ProtoMessage() {}
 
 func (x *FetchDiskKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1519,7 @@ func (x *FetchDiskKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchDiskKeyResponse.ProtoReflect.Descriptor instead.
 func (*FetchDiskKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FetchDiskKeyResponse) GetKey() string {
@@ -1442,7 +1538,7 @@ type DestroyDiskKeyRequest struct {
 
 func (x *DestroyDiskKeyRequest) Reset() {
 	*x = DestroyDiskKeyRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1550,7 @@ func (x *DestroyDiskKeyRequest) String() string {
 func (*DestroyDiskKeyRequest) ProtoMessage() {}
 
 func (x *DestroyDiskKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1563,7 @@ func (x *DestroyDiskKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyDiskKeyRequest.ProtoReflect.Descriptor instead.
 func (*DestroyDiskKeyRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DestroyDiskKeyRequest) GetKeyId() string {
@@ -1485,7 +1581,7 @@ type DestroyDiskKeyResponse struct {
 
 func (x *DestroyDiskKeyResponse) Reset() {
 	*x = DestroyDiskKeyResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1593,7 @@ func (x *DestroyDiskKeyResponse) String() string {
 func (*DestroyDiskKeyResponse) ProtoMessage() {}
 
 func (x *DestroyDiskKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[27]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1606,7 @@ func (x *DestroyDiskKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyDiskKeyResponse.ProtoReflect.Descriptor instead.
 func (*DestroyDiskKeyResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{27}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{29}
 }
 
 type RekeyDiskRequest struct {
@@ -1524,7 +1620,7 @@ type RekeyDiskRequest struct {
 
 func (x *RekeyDiskRequest) Reset() {
 	*x = RekeyDiskRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1632,7 @@ func (x *RekeyDiskRequest) String() string {
 func (*RekeyDiskRequest) ProtoMessage() {}
 
 func (x *RekeyDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[28]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1645,7 @@ func (x *RekeyDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyDiskRequest.ProtoReflect.Descriptor instead.
 func (*RekeyDiskRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RekeyDiskRequest) GetKeyId() string {
@@ -1574,7 +1670,7 @@ type RekeyDiskResponse struct {
 
 func (x *RekeyDiskResponse) Reset() {
 	*x = RekeyDiskResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1682,7 @@ func (x *RekeyDiskResponse) String() string {
 func (*RekeyDiskResponse) ProtoMessage() {}
 
 func (x *RekeyDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[29]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1695,7 @@ func (x *RekeyDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RekeyDiskResponse.ProtoReflect.Descriptor instead.
 func (*RekeyDiskResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{31}
 }
 
 type IntroduceRequest struct {
@@ -1611,7 +1707,7 @@ type IntroduceRequest struct {
 
 func (x *IntroduceRequest) Reset() {
 	*x = IntroduceRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1719,7 @@ func (x *IntroduceRequest) String() string {
 func (*IntroduceRequest) ProtoMessage() {}
 
 func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[30]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1732,7 @@ func (x *IntroduceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceRequest.ProtoReflect.Descriptor instead.
 func (*IntroduceRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *IntroduceRequest) GetSelf() *v1.ServerEndpoint {
@@ -1657,7 +1753,7 @@ type IntroduceResponse struct {
 
 func (x *IntroduceResponse) Reset() {
 	*x = IntroduceResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1669,7 +1765,7 @@ func (x *IntroduceResponse) String() string {
 func (*IntroduceResponse) ProtoMessage() {}
 
 func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[31]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1682,7 +1778,7 @@ func (x *IntroduceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntroduceResponse.ProtoReflect.Descriptor instead.
 func (*IntroduceResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *IntroduceResponse) GetSelf() *v1.ServerEndpoint {
@@ -1707,7 +1803,7 @@ type GetNicCountersRequest struct {
 
 func (x *GetNicCountersRequest) Reset() {
 	*x = GetNicCountersRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1815,7 @@ func (x *GetNicCountersRequest) String() string {
 func (*GetNicCountersRequest) ProtoMessage() {}
 
 func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[32]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1828,7 @@ func (x *GetNicCountersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNicCountersRequest.ProtoReflect.Descriptor instead.
 func (*GetNicCountersRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{32}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{34}
 }
 
 type GetNicCountersResponse struct {
@@ -1745,7 +1841,7 @@ type GetNicCountersResponse struct {
 
 func (x *GetNicCountersResponse) Reset() {
 	*x = GetNicCountersResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1853,7 @@ func (x *GetNicCountersResponse) String() string {
 func (*GetNicCountersResponse) ProtoMessage() {}
 
 func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[33]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1866,7 @@ func (x *GetNicCountersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNicCountersResponse.ProtoReflect.Descriptor instead.
 func (*GetNicCountersResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{33}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetNicCountersResponse) GetSpoofedPackets() map[string]uint64 {
@@ -1788,7 +1884,7 @@ type ListReplicasRequest struct {
 
 func (x *ListReplicasRequest) Reset() {
 	*x = ListReplicasRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1896,7 @@ func (x *ListReplicasRequest) String() string {
 func (*ListReplicasRequest) ProtoMessage() {}
 
 func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[34]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1909,7 @@ func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ListReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{34}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{36}
 }
 
 type ListReplicasResponse struct {
@@ -1829,7 +1925,7 @@ type ListReplicasResponse struct {
 
 func (x *ListReplicasResponse) Reset() {
 	*x = ListReplicasResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1937,7 @@ func (x *ListReplicasResponse) String() string {
 func (*ListReplicasResponse) ProtoMessage() {}
 
 func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[35]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +1950,7 @@ func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasResponse.ProtoReflect.Descriptor instead.
 func (*ListReplicasResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{35}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListReplicasResponse) GetReplicas() []*v1.FoundReplica {
@@ -1886,7 +1982,7 @@ type GetHostResourcesRequest struct {
 
 func (x *GetHostResourcesRequest) Reset() {
 	*x = GetHostResourcesRequest{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1994,7 @@ func (x *GetHostResourcesRequest) String() string {
 func (*GetHostResourcesRequest) ProtoMessage() {}
 
 func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[36]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2007,7 @@ func (x *GetHostResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostResourcesRequest.ProtoReflect.Descriptor instead.
 func (*GetHostResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{36}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{38}
 }
 
 type GetHostResourcesResponse struct {
@@ -1923,7 +2019,7 @@ type GetHostResourcesResponse struct {
 
 func (x *GetHostResourcesResponse) Reset() {
 	*x = GetHostResourcesResponse{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2031,7 @@ func (x *GetHostResourcesResponse) String() string {
 func (*GetHostResourcesResponse) ProtoMessage() {}
 
 func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[37]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2044,7 @@ func (x *GetHostResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostResourcesResponse.ProtoReflect.Descriptor instead.
 func (*GetHostResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{37}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetHostResourcesResponse) GetResources() []*HostResource {
@@ -1970,7 +2066,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1982,7 +2078,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[38]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1995,7 +2091,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{38}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Series) GetId() string {
@@ -2026,7 +2122,7 @@ type HostResource struct {
 
 func (x *HostResource) Reset() {
 	*x = HostResource{}
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2134,7 @@ func (x *HostResource) String() string {
 func (*HostResource) ProtoMessage() {}
 
 func (x *HostResource) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_peer_v1_peer_proto_msgTypes[39]
+	mi := &file_argon_peer_v1_peer_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2147,7 @@ func (x *HostResource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostResource.ProtoReflect.Descriptor instead.
 func (*HostResource) Descriptor() ([]byte, []int) {
-	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{39}
+	return file_argon_peer_v1_peer_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HostResource) GetType() HostResourceType {
@@ -2079,7 +2175,12 @@ var File_argon_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x18argon/peer/v1/peer.proto\x12\rargon.peer.v1\x1a\x1eargon/v1/metrics_service.proto\x1a\x19argon/v1/permission.proto\x1a\x1dargon/v1/server_service.proto\"Y\n" +
+	"\x18argon/peer/v1/peer.proto\x12\rargon.peer.v1\x1a\x1eargon/v1/metrics_service.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/route.proto\x1a\x1dargon/v1/server_service.proto\"G\n" +
+	"\x14ReadAccessLogRequest\x12\x19\n" +
+	"\broute_id\x18\x01 \x01(\tR\arouteId\x12\x14\n" +
+	"\x05lines\x18\x02 \x01(\rR\x05lines\"K\n" +
+	"\x15ReadAccessLogResponse\x122\n" +
+	"\brequests\x18\x01 \x03(\v2\x16.argon.v1.RouteRequestR\brequests\"Y\n" +
 	"\x19SignAppCertificateRequest\x12\x1d\n" +
 	"\n" +
 	"machine_id\x18\x01 \x01(\tR\tmachineId\x12\x1d\n" +
@@ -2202,7 +2303,7 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\x1aHOST_RESOURCE_TYPE_REPLICA\x10\x01\x12\x1e\n" +
 	"\x1aHOST_RESOURCE_TYPE_PROCESS\x10\x02\x12\x1c\n" +
 	"\x18HOST_RESOURCE_TYPE_MOUNT\x10\x03\x12\x1d\n" +
-	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\xfe\x10\n" +
+	"\x19HOST_RESOURCE_TYPE_SOCKET\x10\x042\xeb\x11\n" +
 	"\vPeerService\x12\x8a\x01\n" +
 	"\x12SignAppCertificate\x12(.argon.peer.v1.SignAppCertificateRequest\x1a).argon.peer.v1.SignAppCertificateResponse\"\x1f\x8a\xb5\x18\x1b\n" +
 	"\amachine\x10\x03\x18\x03 \x022\n" +
@@ -2245,7 +2346,9 @@ const file_argon_peer_v1_peer_proto_rawDesc = "" +
 	"\fListReplicas\x12\".argon.peer.v1.ListReplicasRequest\x1a#.argon.peer.v1.ListReplicasResponse\"\x10\x8a\xb5\x18\f\n" +
 	"\x06server\x10\x01\x18\x03\x12u\n" +
 	"\x10GetHostResources\x12&.argon.peer.v1.GetHostResourcesRequest\x1a'.argon.peer.v1.GetHostResourcesResponse\"\x10\x8a\xb5\x18\f\n" +
-	"\x06server\x10\x01\x18\x03B9Z7github.com/argon-cluster/argon/api/argon/peer/v1;peerv1b\x06proto3"
+	"\x06server\x10\x01\x18\x03\x12k\n" +
+	"\rReadAccessLog\x12#.argon.peer.v1.ReadAccessLogRequest\x1a$.argon.peer.v1.ReadAccessLogResponse\"\x0f\x8a\xb5\x18\v\n" +
+	"\x05route\x10\x02\x18\x03B9Z7github.com/argon-cluster/argon/api/argon/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_argon_peer_v1_peer_proto_rawDescOnce sync.Once
@@ -2260,108 +2363,114 @@ func file_argon_peer_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_peer_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_argon_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_argon_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_argon_peer_v1_peer_proto_goTypes = []any{
 	(HostResourceType)(0),              // 0: argon.peer.v1.HostResourceType
-	(*SignAppCertificateRequest)(nil),  // 1: argon.peer.v1.SignAppCertificateRequest
-	(*SignAppCertificateResponse)(nil), // 2: argon.peer.v1.SignAppCertificateResponse
-	(*MapSnapshotRequest)(nil),         // 3: argon.peer.v1.MapSnapshotRequest
-	(*MapSnapshotResponse)(nil),        // 4: argon.peer.v1.MapSnapshotResponse
-	(*ReadSnapshotRequest)(nil),        // 5: argon.peer.v1.ReadSnapshotRequest
-	(*ReadSnapshotResponse)(nil),       // 6: argon.peer.v1.ReadSnapshotResponse
-	(*MapRestoreRequest)(nil),          // 7: argon.peer.v1.MapRestoreRequest
-	(*MapRestoreResponse)(nil),         // 8: argon.peer.v1.MapRestoreResponse
-	(*ReadRestoreRequest)(nil),         // 9: argon.peer.v1.ReadRestoreRequest
-	(*ReadRestoreResponse)(nil),        // 10: argon.peer.v1.ReadRestoreResponse
-	(*FetchImageRequest)(nil),          // 11: argon.peer.v1.FetchImageRequest
-	(*FetchImageResponse)(nil),         // 12: argon.peer.v1.FetchImageResponse
-	(*CheckImageAccessRequest)(nil),    // 13: argon.peer.v1.CheckImageAccessRequest
-	(*CheckImageAccessResponse)(nil),   // 14: argon.peer.v1.CheckImageAccessResponse
-	(*CheckXenBootRequest)(nil),        // 15: argon.peer.v1.CheckXenBootRequest
-	(*CheckXenBootResponse)(nil),       // 16: argon.peer.v1.CheckXenBootResponse
-	(*PushSamplesRequest)(nil),         // 17: argon.peer.v1.PushSamplesRequest
-	(*PushSamplesResponse)(nil),        // 18: argon.peer.v1.PushSamplesResponse
-	(*FetchSamplesRequest)(nil),        // 19: argon.peer.v1.FetchSamplesRequest
-	(*FetchSamplesResponse)(nil),       // 20: argon.peer.v1.FetchSamplesResponse
-	(*FetchSecretKeyRequest)(nil),      // 21: argon.peer.v1.FetchSecretKeyRequest
-	(*FetchSecretKeyResponse)(nil),     // 22: argon.peer.v1.FetchSecretKeyResponse
-	(*FetchSecretValueRequest)(nil),    // 23: argon.peer.v1.FetchSecretValueRequest
-	(*FetchSecretValueResponse)(nil),   // 24: argon.peer.v1.FetchSecretValueResponse
-	(*FetchDiskKeyRequest)(nil),        // 25: argon.peer.v1.FetchDiskKeyRequest
-	(*FetchDiskKeyResponse)(nil),       // 26: argon.peer.v1.FetchDiskKeyResponse
-	(*DestroyDiskKeyRequest)(nil),      // 27: argon.peer.v1.DestroyDiskKeyRequest
-	(*DestroyDiskKeyResponse)(nil),     // 28: argon.peer.v1.DestroyDiskKeyResponse
-	(*RekeyDiskRequest)(nil),           // 29: argon.peer.v1.RekeyDiskRequest
-	(*RekeyDiskResponse)(nil),          // 30: argon.peer.v1.RekeyDiskResponse
-	(*IntroduceRequest)(nil),           // 31: argon.peer.v1.IntroduceRequest
-	(*IntroduceResponse)(nil),          // 32: argon.peer.v1.IntroduceResponse
-	(*GetNicCountersRequest)(nil),      // 33: argon.peer.v1.GetNicCountersRequest
-	(*GetNicCountersResponse)(nil),     // 34: argon.peer.v1.GetNicCountersResponse
-	(*ListReplicasRequest)(nil),        // 35: argon.peer.v1.ListReplicasRequest
-	(*ListReplicasResponse)(nil),       // 36: argon.peer.v1.ListReplicasResponse
-	(*GetHostResourcesRequest)(nil),    // 37: argon.peer.v1.GetHostResourcesRequest
-	(*GetHostResourcesResponse)(nil),   // 38: argon.peer.v1.GetHostResourcesResponse
-	(*Series)(nil),                     // 39: argon.peer.v1.Series
-	(*HostResource)(nil),               // 40: argon.peer.v1.HostResource
-	nil,                                // 41: argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	(*v1.ServerEndpoint)(nil),          // 42: argon.v1.ServerEndpoint
-	(*v1.FoundReplica)(nil),            // 43: argon.v1.FoundReplica
-	(*v1.Sample)(nil),                  // 44: argon.v1.Sample
+	(*ReadAccessLogRequest)(nil),       // 1: argon.peer.v1.ReadAccessLogRequest
+	(*ReadAccessLogResponse)(nil),      // 2: argon.peer.v1.ReadAccessLogResponse
+	(*SignAppCertificateRequest)(nil),  // 3: argon.peer.v1.SignAppCertificateRequest
+	(*SignAppCertificateResponse)(nil), // 4: argon.peer.v1.SignAppCertificateResponse
+	(*MapSnapshotRequest)(nil),         // 5: argon.peer.v1.MapSnapshotRequest
+	(*MapSnapshotResponse)(nil),        // 6: argon.peer.v1.MapSnapshotResponse
+	(*ReadSnapshotRequest)(nil),        // 7: argon.peer.v1.ReadSnapshotRequest
+	(*ReadSnapshotResponse)(nil),       // 8: argon.peer.v1.ReadSnapshotResponse
+	(*MapRestoreRequest)(nil),          // 9: argon.peer.v1.MapRestoreRequest
+	(*MapRestoreResponse)(nil),         // 10: argon.peer.v1.MapRestoreResponse
+	(*ReadRestoreRequest)(nil),         // 11: argon.peer.v1.ReadRestoreRequest
+	(*ReadRestoreResponse)(nil),        // 12: argon.peer.v1.ReadRestoreResponse
+	(*FetchImageRequest)(nil),          // 13: argon.peer.v1.FetchImageRequest
+	(*FetchImageResponse)(nil),         // 14: argon.peer.v1.FetchImageResponse
+	(*CheckImageAccessRequest)(nil),    // 15: argon.peer.v1.CheckImageAccessRequest
+	(*CheckImageAccessResponse)(nil),   // 16: argon.peer.v1.CheckImageAccessResponse
+	(*CheckXenBootRequest)(nil),        // 17: argon.peer.v1.CheckXenBootRequest
+	(*CheckXenBootResponse)(nil),       // 18: argon.peer.v1.CheckXenBootResponse
+	(*PushSamplesRequest)(nil),         // 19: argon.peer.v1.PushSamplesRequest
+	(*PushSamplesResponse)(nil),        // 20: argon.peer.v1.PushSamplesResponse
+	(*FetchSamplesRequest)(nil),        // 21: argon.peer.v1.FetchSamplesRequest
+	(*FetchSamplesResponse)(nil),       // 22: argon.peer.v1.FetchSamplesResponse
+	(*FetchSecretKeyRequest)(nil),      // 23: argon.peer.v1.FetchSecretKeyRequest
+	(*FetchSecretKeyResponse)(nil),     // 24: argon.peer.v1.FetchSecretKeyResponse
+	(*FetchSecretValueRequest)(nil),    // 25: argon.peer.v1.FetchSecretValueRequest
+	(*FetchSecretValueResponse)(nil),   // 26: argon.peer.v1.FetchSecretValueResponse
+	(*FetchDiskKeyRequest)(nil),        // 27: argon.peer.v1.FetchDiskKeyRequest
+	(*FetchDiskKeyResponse)(nil),       // 28: argon.peer.v1.FetchDiskKeyResponse
+	(*DestroyDiskKeyRequest)(nil),      // 29: argon.peer.v1.DestroyDiskKeyRequest
+	(*DestroyDiskKeyResponse)(nil),     // 30: argon.peer.v1.DestroyDiskKeyResponse
+	(*RekeyDiskRequest)(nil),           // 31: argon.peer.v1.RekeyDiskRequest
+	(*RekeyDiskResponse)(nil),          // 32: argon.peer.v1.RekeyDiskResponse
+	(*IntroduceRequest)(nil),           // 33: argon.peer.v1.IntroduceRequest
+	(*IntroduceResponse)(nil),          // 34: argon.peer.v1.IntroduceResponse
+	(*GetNicCountersRequest)(nil),      // 35: argon.peer.v1.GetNicCountersRequest
+	(*GetNicCountersResponse)(nil),     // 36: argon.peer.v1.GetNicCountersResponse
+	(*ListReplicasRequest)(nil),        // 37: argon.peer.v1.ListReplicasRequest
+	(*ListReplicasResponse)(nil),       // 38: argon.peer.v1.ListReplicasResponse
+	(*GetHostResourcesRequest)(nil),    // 39: argon.peer.v1.GetHostResourcesRequest
+	(*GetHostResourcesResponse)(nil),   // 40: argon.peer.v1.GetHostResourcesResponse
+	(*Series)(nil),                     // 41: argon.peer.v1.Series
+	(*HostResource)(nil),               // 42: argon.peer.v1.HostResource
+	nil,                                // 43: argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	(*v1.RouteRequest)(nil),            // 44: argon.v1.RouteRequest
+	(*v1.ServerEndpoint)(nil),          // 45: argon.v1.ServerEndpoint
+	(*v1.FoundReplica)(nil),            // 46: argon.v1.FoundReplica
+	(*v1.Sample)(nil),                  // 47: argon.v1.Sample
 }
 var file_argon_peer_v1_peer_proto_depIdxs = []int32{
-	39, // 0: argon.peer.v1.PushSamplesRequest.series:type_name -> argon.peer.v1.Series
-	39, // 1: argon.peer.v1.FetchSamplesResponse.series:type_name -> argon.peer.v1.Series
-	42, // 2: argon.peer.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
-	42, // 3: argon.peer.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
-	42, // 4: argon.peer.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
-	41, // 5: argon.peer.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
-	43, // 6: argon.peer.v1.ListReplicasResponse.replicas:type_name -> argon.v1.FoundReplica
-	40, // 7: argon.peer.v1.GetHostResourcesResponse.resources:type_name -> argon.peer.v1.HostResource
-	44, // 8: argon.peer.v1.Series.samples:type_name -> argon.v1.Sample
-	0,  // 9: argon.peer.v1.HostResource.type:type_name -> argon.peer.v1.HostResourceType
-	1,  // 10: argon.peer.v1.PeerService.SignAppCertificate:input_type -> argon.peer.v1.SignAppCertificateRequest
-	3,  // 11: argon.peer.v1.PeerService.MapSnapshot:input_type -> argon.peer.v1.MapSnapshotRequest
-	5,  // 12: argon.peer.v1.PeerService.ReadSnapshot:input_type -> argon.peer.v1.ReadSnapshotRequest
-	7,  // 13: argon.peer.v1.PeerService.MapRestore:input_type -> argon.peer.v1.MapRestoreRequest
-	9,  // 14: argon.peer.v1.PeerService.ReadRestore:input_type -> argon.peer.v1.ReadRestoreRequest
-	11, // 15: argon.peer.v1.PeerService.FetchImage:input_type -> argon.peer.v1.FetchImageRequest
-	13, // 16: argon.peer.v1.PeerService.CheckImageAccess:input_type -> argon.peer.v1.CheckImageAccessRequest
-	15, // 17: argon.peer.v1.PeerService.CheckXenBoot:input_type -> argon.peer.v1.CheckXenBootRequest
-	17, // 18: argon.peer.v1.PeerService.PushSamples:input_type -> argon.peer.v1.PushSamplesRequest
-	19, // 19: argon.peer.v1.PeerService.FetchSamples:input_type -> argon.peer.v1.FetchSamplesRequest
-	21, // 20: argon.peer.v1.PeerService.FetchSecretKey:input_type -> argon.peer.v1.FetchSecretKeyRequest
-	23, // 21: argon.peer.v1.PeerService.FetchSecretValue:input_type -> argon.peer.v1.FetchSecretValueRequest
-	25, // 22: argon.peer.v1.PeerService.FetchDiskKey:input_type -> argon.peer.v1.FetchDiskKeyRequest
-	27, // 23: argon.peer.v1.PeerService.DestroyDiskKey:input_type -> argon.peer.v1.DestroyDiskKeyRequest
-	29, // 24: argon.peer.v1.PeerService.RekeyDisk:input_type -> argon.peer.v1.RekeyDiskRequest
-	31, // 25: argon.peer.v1.PeerService.Introduce:input_type -> argon.peer.v1.IntroduceRequest
-	33, // 26: argon.peer.v1.PeerService.GetNicCounters:input_type -> argon.peer.v1.GetNicCountersRequest
-	35, // 27: argon.peer.v1.PeerService.ListReplicas:input_type -> argon.peer.v1.ListReplicasRequest
-	37, // 28: argon.peer.v1.PeerService.GetHostResources:input_type -> argon.peer.v1.GetHostResourcesRequest
-	2,  // 29: argon.peer.v1.PeerService.SignAppCertificate:output_type -> argon.peer.v1.SignAppCertificateResponse
-	4,  // 30: argon.peer.v1.PeerService.MapSnapshot:output_type -> argon.peer.v1.MapSnapshotResponse
-	6,  // 31: argon.peer.v1.PeerService.ReadSnapshot:output_type -> argon.peer.v1.ReadSnapshotResponse
-	8,  // 32: argon.peer.v1.PeerService.MapRestore:output_type -> argon.peer.v1.MapRestoreResponse
-	10, // 33: argon.peer.v1.PeerService.ReadRestore:output_type -> argon.peer.v1.ReadRestoreResponse
-	12, // 34: argon.peer.v1.PeerService.FetchImage:output_type -> argon.peer.v1.FetchImageResponse
-	14, // 35: argon.peer.v1.PeerService.CheckImageAccess:output_type -> argon.peer.v1.CheckImageAccessResponse
-	16, // 36: argon.peer.v1.PeerService.CheckXenBoot:output_type -> argon.peer.v1.CheckXenBootResponse
-	18, // 37: argon.peer.v1.PeerService.PushSamples:output_type -> argon.peer.v1.PushSamplesResponse
-	20, // 38: argon.peer.v1.PeerService.FetchSamples:output_type -> argon.peer.v1.FetchSamplesResponse
-	22, // 39: argon.peer.v1.PeerService.FetchSecretKey:output_type -> argon.peer.v1.FetchSecretKeyResponse
-	24, // 40: argon.peer.v1.PeerService.FetchSecretValue:output_type -> argon.peer.v1.FetchSecretValueResponse
-	26, // 41: argon.peer.v1.PeerService.FetchDiskKey:output_type -> argon.peer.v1.FetchDiskKeyResponse
-	28, // 42: argon.peer.v1.PeerService.DestroyDiskKey:output_type -> argon.peer.v1.DestroyDiskKeyResponse
-	30, // 43: argon.peer.v1.PeerService.RekeyDisk:output_type -> argon.peer.v1.RekeyDiskResponse
-	32, // 44: argon.peer.v1.PeerService.Introduce:output_type -> argon.peer.v1.IntroduceResponse
-	34, // 45: argon.peer.v1.PeerService.GetNicCounters:output_type -> argon.peer.v1.GetNicCountersResponse
-	36, // 46: argon.peer.v1.PeerService.ListReplicas:output_type -> argon.peer.v1.ListReplicasResponse
-	38, // 47: argon.peer.v1.PeerService.GetHostResources:output_type -> argon.peer.v1.GetHostResourcesResponse
-	29, // [29:48] is the sub-list for method output_type
-	10, // [10:29] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	44, // 0: argon.peer.v1.ReadAccessLogResponse.requests:type_name -> argon.v1.RouteRequest
+	41, // 1: argon.peer.v1.PushSamplesRequest.series:type_name -> argon.peer.v1.Series
+	41, // 2: argon.peer.v1.FetchSamplesResponse.series:type_name -> argon.peer.v1.Series
+	45, // 3: argon.peer.v1.IntroduceRequest.self:type_name -> argon.v1.ServerEndpoint
+	45, // 4: argon.peer.v1.IntroduceResponse.self:type_name -> argon.v1.ServerEndpoint
+	45, // 5: argon.peer.v1.IntroduceResponse.others:type_name -> argon.v1.ServerEndpoint
+	43, // 6: argon.peer.v1.GetNicCountersResponse.spoofed_packets:type_name -> argon.peer.v1.GetNicCountersResponse.SpoofedPacketsEntry
+	46, // 7: argon.peer.v1.ListReplicasResponse.replicas:type_name -> argon.v1.FoundReplica
+	42, // 8: argon.peer.v1.GetHostResourcesResponse.resources:type_name -> argon.peer.v1.HostResource
+	47, // 9: argon.peer.v1.Series.samples:type_name -> argon.v1.Sample
+	0,  // 10: argon.peer.v1.HostResource.type:type_name -> argon.peer.v1.HostResourceType
+	3,  // 11: argon.peer.v1.PeerService.SignAppCertificate:input_type -> argon.peer.v1.SignAppCertificateRequest
+	5,  // 12: argon.peer.v1.PeerService.MapSnapshot:input_type -> argon.peer.v1.MapSnapshotRequest
+	7,  // 13: argon.peer.v1.PeerService.ReadSnapshot:input_type -> argon.peer.v1.ReadSnapshotRequest
+	9,  // 14: argon.peer.v1.PeerService.MapRestore:input_type -> argon.peer.v1.MapRestoreRequest
+	11, // 15: argon.peer.v1.PeerService.ReadRestore:input_type -> argon.peer.v1.ReadRestoreRequest
+	13, // 16: argon.peer.v1.PeerService.FetchImage:input_type -> argon.peer.v1.FetchImageRequest
+	15, // 17: argon.peer.v1.PeerService.CheckImageAccess:input_type -> argon.peer.v1.CheckImageAccessRequest
+	17, // 18: argon.peer.v1.PeerService.CheckXenBoot:input_type -> argon.peer.v1.CheckXenBootRequest
+	19, // 19: argon.peer.v1.PeerService.PushSamples:input_type -> argon.peer.v1.PushSamplesRequest
+	21, // 20: argon.peer.v1.PeerService.FetchSamples:input_type -> argon.peer.v1.FetchSamplesRequest
+	23, // 21: argon.peer.v1.PeerService.FetchSecretKey:input_type -> argon.peer.v1.FetchSecretKeyRequest
+	25, // 22: argon.peer.v1.PeerService.FetchSecretValue:input_type -> argon.peer.v1.FetchSecretValueRequest
+	27, // 23: argon.peer.v1.PeerService.FetchDiskKey:input_type -> argon.peer.v1.FetchDiskKeyRequest
+	29, // 24: argon.peer.v1.PeerService.DestroyDiskKey:input_type -> argon.peer.v1.DestroyDiskKeyRequest
+	31, // 25: argon.peer.v1.PeerService.RekeyDisk:input_type -> argon.peer.v1.RekeyDiskRequest
+	33, // 26: argon.peer.v1.PeerService.Introduce:input_type -> argon.peer.v1.IntroduceRequest
+	35, // 27: argon.peer.v1.PeerService.GetNicCounters:input_type -> argon.peer.v1.GetNicCountersRequest
+	37, // 28: argon.peer.v1.PeerService.ListReplicas:input_type -> argon.peer.v1.ListReplicasRequest
+	39, // 29: argon.peer.v1.PeerService.GetHostResources:input_type -> argon.peer.v1.GetHostResourcesRequest
+	1,  // 30: argon.peer.v1.PeerService.ReadAccessLog:input_type -> argon.peer.v1.ReadAccessLogRequest
+	4,  // 31: argon.peer.v1.PeerService.SignAppCertificate:output_type -> argon.peer.v1.SignAppCertificateResponse
+	6,  // 32: argon.peer.v1.PeerService.MapSnapshot:output_type -> argon.peer.v1.MapSnapshotResponse
+	8,  // 33: argon.peer.v1.PeerService.ReadSnapshot:output_type -> argon.peer.v1.ReadSnapshotResponse
+	10, // 34: argon.peer.v1.PeerService.MapRestore:output_type -> argon.peer.v1.MapRestoreResponse
+	12, // 35: argon.peer.v1.PeerService.ReadRestore:output_type -> argon.peer.v1.ReadRestoreResponse
+	14, // 36: argon.peer.v1.PeerService.FetchImage:output_type -> argon.peer.v1.FetchImageResponse
+	16, // 37: argon.peer.v1.PeerService.CheckImageAccess:output_type -> argon.peer.v1.CheckImageAccessResponse
+	18, // 38: argon.peer.v1.PeerService.CheckXenBoot:output_type -> argon.peer.v1.CheckXenBootResponse
+	20, // 39: argon.peer.v1.PeerService.PushSamples:output_type -> argon.peer.v1.PushSamplesResponse
+	22, // 40: argon.peer.v1.PeerService.FetchSamples:output_type -> argon.peer.v1.FetchSamplesResponse
+	24, // 41: argon.peer.v1.PeerService.FetchSecretKey:output_type -> argon.peer.v1.FetchSecretKeyResponse
+	26, // 42: argon.peer.v1.PeerService.FetchSecretValue:output_type -> argon.peer.v1.FetchSecretValueResponse
+	28, // 43: argon.peer.v1.PeerService.FetchDiskKey:output_type -> argon.peer.v1.FetchDiskKeyResponse
+	30, // 44: argon.peer.v1.PeerService.DestroyDiskKey:output_type -> argon.peer.v1.DestroyDiskKeyResponse
+	32, // 45: argon.peer.v1.PeerService.RekeyDisk:output_type -> argon.peer.v1.RekeyDiskResponse
+	34, // 46: argon.peer.v1.PeerService.Introduce:output_type -> argon.peer.v1.IntroduceResponse
+	36, // 47: argon.peer.v1.PeerService.GetNicCounters:output_type -> argon.peer.v1.GetNicCountersResponse
+	38, // 48: argon.peer.v1.PeerService.ListReplicas:output_type -> argon.peer.v1.ListReplicasResponse
+	40, // 49: argon.peer.v1.PeerService.GetHostResources:output_type -> argon.peer.v1.GetHostResourcesResponse
+	2,  // 50: argon.peer.v1.PeerService.ReadAccessLog:output_type -> argon.peer.v1.ReadAccessLogResponse
+	31, // [31:51] is the sub-list for method output_type
+	11, // [11:31] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_argon_peer_v1_peer_proto_init() }
@@ -2375,7 +2484,7 @@ func file_argon_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_peer_v1_peer_proto_rawDesc), len(file_argon_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -38,12 +38,17 @@ const (
 	// NetworkServiceTraceNetworkProcedure is the fully-qualified name of the NetworkService's
 	// TraceNetwork RPC.
 	NetworkServiceTraceNetworkProcedure = "/argon.v1.NetworkService/TraceNetwork"
+	// NetworkServiceReadRouteLogProcedure is the fully-qualified name of the NetworkService's
+	// ReadRouteLog RPC.
+	NetworkServiceReadRouteLogProcedure = "/argon.v1.NetworkService/ReadRouteLog"
 )
 
 // NetworkServiceClient is a client for the argon.v1.NetworkService service.
 type NetworkServiceClient interface {
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
 	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
+	// Returns the newest entries of a route's access log, from all servers.
+	ReadRouteLog(context.Context, *v1.ReadRouteLogRequest) (*v1.ReadRouteLogResponse, error)
 }
 
 // NewNetworkServiceClient constructs a client for the argon.v1.NetworkService service. By default,
@@ -63,12 +68,19 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(networkServiceMethods.ByName("TraceNetwork")),
 			connect.WithClientOptions(opts...),
 		),
+		readRouteLog: connect.NewClient[v1.ReadRouteLogRequest, v1.ReadRouteLogResponse](
+			httpClient,
+			baseURL+NetworkServiceReadRouteLogProcedure,
+			connect.WithSchema(networkServiceMethods.ByName("ReadRouteLog")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // networkServiceClient implements NetworkServiceClient.
 type networkServiceClient struct {
 	traceNetwork *connect.Client[v1.TraceNetworkRequest, v1.TraceNetworkResponse]
+	readRouteLog *connect.Client[v1.ReadRouteLogRequest, v1.ReadRouteLogResponse]
 }
 
 // TraceNetwork calls argon.v1.NetworkService.TraceNetwork.
@@ -80,10 +92,21 @@ func (c *networkServiceClient) TraceNetwork(ctx context.Context, req *v1.TraceNe
 	return nil, err
 }
 
+// ReadRouteLog calls argon.v1.NetworkService.ReadRouteLog.
+func (c *networkServiceClient) ReadRouteLog(ctx context.Context, req *v1.ReadRouteLogRequest) (*v1.ReadRouteLogResponse, error) {
+	response, err := c.readRouteLog.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // NetworkServiceHandler is an implementation of the argon.v1.NetworkService service.
 type NetworkServiceHandler interface {
 	// Traces the path of a packet from a machine, based on the current records. No packet is sent.
 	TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error)
+	// Returns the newest entries of a route's access log, from all servers.
+	ReadRouteLog(context.Context, *v1.ReadRouteLogRequest) (*v1.ReadRouteLogResponse, error)
 }
 
 // NewNetworkServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -99,10 +122,18 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 		connect.WithSchema(networkServiceMethods.ByName("TraceNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
+	networkServiceReadRouteLogHandler := connect.NewUnaryHandlerSimple(
+		NetworkServiceReadRouteLogProcedure,
+		svc.ReadRouteLog,
+		connect.WithSchema(networkServiceMethods.ByName("ReadRouteLog")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.v1.NetworkService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case NetworkServiceTraceNetworkProcedure:
 			networkServiceTraceNetworkHandler.ServeHTTP(w, r)
+		case NetworkServiceReadRouteLogProcedure:
+			networkServiceReadRouteLogHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -114,4 +145,8 @@ type UnimplementedNetworkServiceHandler struct{}
 
 func (UnimplementedNetworkServiceHandler) TraceNetwork(context.Context, *v1.TraceNetworkRequest) (*v1.TraceNetworkResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.TraceNetwork is not implemented"))
+}
+
+func (UnimplementedNetworkServiceHandler) ReadRouteLog(context.Context, *v1.ReadRouteLogRequest) (*v1.ReadRouteLogResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.NetworkService.ReadRouteLog is not implemented"))
 }

@@ -4,6 +4,7 @@ import { action, type Field } from "@/lib/action";
 import { commaList, match } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
 import { Firewall } from "@/pages/networks/firewall";
+import { Domains, Routes } from "@/pages/networks/routes";
 import { col } from "@/ui/columns";
 import { Bullets, Notices } from "@/ui/display";
 import { Form } from "@/ui/form";
@@ -188,6 +189,8 @@ export function NetworksPage() {
           Networks: <Networks />,
           Addresses: <Addresses />,
           "Floating IPs": <FloatingIPs />,
+          Routes: <Routes />,
+          Domains: <Domains />,
           Firewall: <Firewall />,
           "Packet trace": <Form action={trace()} />,
         }}

@@ -85,6 +85,9 @@ const (
 	// PeerServiceGetHostResourcesProcedure is the fully-qualified name of the PeerService's
 	// GetHostResources RPC.
 	PeerServiceGetHostResourcesProcedure = "/argon.peer.v1.PeerService/GetHostResources"
+	// PeerServiceReadAccessLogProcedure is the fully-qualified name of the PeerService's ReadAccessLog
+	// RPC.
+	PeerServiceReadAccessLogProcedure = "/argon.peer.v1.PeerService/ReadAccessLog"
 )
 
 // PeerServiceClient is a client for the argon.peer.v1.PeerService service.
@@ -137,6 +140,8 @@ type PeerServiceClient interface {
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
 	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
+	// Returns the newest entries that the receiving server has in a route's access log.
+	ReadAccessLog(context.Context, *v1.ReadAccessLogRequest) (*v1.ReadAccessLogResponse, error)
 }
 
 // NewPeerServiceClient constructs a client for the argon.peer.v1.PeerService service. By default,
@@ -264,6 +269,12 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("GetHostResources")),
 			connect.WithClientOptions(opts...),
 		),
+		readAccessLog: connect.NewClient[v1.ReadAccessLogRequest, v1.ReadAccessLogResponse](
+			httpClient,
+			baseURL+PeerServiceReadAccessLogProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("ReadAccessLog")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -288,6 +299,7 @@ type peerServiceClient struct {
 	getNicCounters     *connect.Client[v1.GetNicCountersRequest, v1.GetNicCountersResponse]
 	listReplicas       *connect.Client[v1.ListReplicasRequest, v1.ListReplicasResponse]
 	getHostResources   *connect.Client[v1.GetHostResourcesRequest, v1.GetHostResourcesResponse]
+	readAccessLog      *connect.Client[v1.ReadAccessLogRequest, v1.ReadAccessLogResponse]
 }
 
 // SignAppCertificate calls argon.peer.v1.PeerService.SignAppCertificate.
@@ -457,6 +469,15 @@ func (c *peerServiceClient) GetHostResources(ctx context.Context, req *v1.GetHos
 	return nil, err
 }
 
+// ReadAccessLog calls argon.peer.v1.PeerService.ReadAccessLog.
+func (c *peerServiceClient) ReadAccessLog(ctx context.Context, req *v1.ReadAccessLogRequest) (*v1.ReadAccessLogResponse, error) {
+	response, err := c.readAccessLog.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerServiceHandler is an implementation of the argon.peer.v1.PeerService service.
 type PeerServiceHandler interface {
 	// Issues a certificate for an app instance's public key. Confined servers call it on a voter,
@@ -507,6 +528,8 @@ type PeerServiceHandler interface {
 	// Lists the replicas, processes, mounts and sockets that the receiving server holds for workloads
 	// and volumes.
 	GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error)
+	// Returns the newest entries that the receiving server has in a route's access log.
+	ReadAccessLog(context.Context, *v1.ReadAccessLogRequest) (*v1.ReadAccessLogResponse, error)
 }
 
 // NewPeerServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -630,6 +653,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("GetHostResources")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceReadAccessLogHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceReadAccessLogProcedure,
+		svc.ReadAccessLog,
+		connect.WithSchema(peerServiceMethods.ByName("ReadAccessLog")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/argon.peer.v1.PeerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerServiceSignAppCertificateProcedure:
@@ -670,6 +699,8 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServiceListReplicasHandler.ServeHTTP(w, r)
 		case PeerServiceGetHostResourcesProcedure:
 			peerServiceGetHostResourcesHandler.ServeHTTP(w, r)
+		case PeerServiceReadAccessLogProcedure:
+			peerServiceReadAccessLogHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -753,4 +784,8 @@ func (UnimplementedPeerServiceHandler) ListReplicas(context.Context, *v1.ListRep
 
 func (UnimplementedPeerServiceHandler) GetHostResources(context.Context, *v1.GetHostResourcesRequest) (*v1.GetHostResourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.GetHostResources is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) ReadAccessLog(context.Context, *v1.ReadAccessLogRequest) (*v1.ReadAccessLogResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("argon.peer.v1.PeerService.ReadAccessLog is not implemented"))
 }

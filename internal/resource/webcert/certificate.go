@@ -1,6 +1,6 @@
-// Package consolecert validates and stores the TLS certificate that browsers get (docs/decisions/0096). Package
-// controller/webconsole obtains it from an ACME CA.
-package consolecert
+// Package webcert validates and stores the TLS certificates that browsers get for the console and for routes
+// (docs/decisions/0096 and 0124). Package controller/certificates obtains and renews them.
+package webcert
 
 import (
 	"cmp"
@@ -26,11 +26,12 @@ const (
 	minRSABits  = 2048
 )
 
-// Certificate is an uploaded or ACME certificate. The zero value means that there is none.
+// Certificate is a stored certificate. The zero value means that there is none.
 type Certificate struct {
 	TLS *tls.Certificate
-	// Directory is the URL of the ACME CA that issued the certificate. It is empty for an upload.
-	Directory string
+	// Origin identifies where the certificate came from, such as the URL of an ACME directory. It is empty for an upload
+	// for the console.
+	Origin string
 }
 
 // Parse parses a certificate chain and its key, and checks that browsers can use them now.
@@ -85,6 +86,9 @@ func Names(leaf *x509.Certificate) []string {
 	return names
 }
 
+// Issuer returns the name of a certificate's CA.
+func Issuer(leaf *x509.Certificate) string { return cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String()) }
+
 // RenewAt returns the time at which a third of a certificate's lifetime remains.
 func RenewAt(leaf *x509.Certificate) time.Time {
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
@@ -97,12 +101,12 @@ func (c Certificate) Status(old *argonv1.ConsoleStatus, problem string) *argonv1
 		return s
 	}
 	s.CertificateSource = argonv1.CertificateSource_CERTIFICATE_SOURCE_UPLOADED
-	if c.Directory != "" {
+	if c.Origin != "" {
 		s.CertificateSource = argonv1.CertificateSource_CERTIFICATE_SOURCE_ACME
 	}
 	leaf := c.TLS.Leaf
 	s.CertificateNames, s.CertificateExpires = Names(leaf), timestamppb.New(leaf.NotAfter)
-	s.CertificateIssuer = cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String())
+	s.CertificateIssuer = Issuer(leaf)
 	return s
 }
 
@@ -115,13 +119,9 @@ func Warnings(c *argonv1.Cluster, now time.Time) (warnings []string) {
 	if status.GetCertificateExpires() == nil {
 		return warnings
 	}
-	// An ACME certificate may be short-lived, so its expiry matters only while renewal fails.
 	uploaded := status.GetCertificateSource() == argonv1.CertificateSource_CERTIFICATE_SOURCE_UPLOADED
-	switch end := status.GetCertificateExpires().AsTime(); {
-	case end.Before(now):
-		warnings = append(warnings, "the console certificate expired on "+end.Format(time.DateOnly))
-	case end.Sub(now) < record.CertificateExpiryWarning && (uploaded || status.GetCertificateProblem() != ""):
-		warnings = append(warnings, "the console certificate expires on "+end.Format(time.DateOnly))
+	if text := Expiry(status.GetCertificateExpires().AsTime(), uploaded || status.GetCertificateProblem() != "", now); text != "" {
+		warnings = append(warnings, "the console certificate "+text)
 	}
 	names := status.GetCertificateNames()
 	if uploaded && host != "" && !slices.Contains(names, host) &&
@@ -130,4 +130,16 @@ func Warnings(c *argonv1.Cluster, now time.Time) (warnings []string) {
 			fmt.Sprintf("the console certificate is not valid for %s, so browsers get a certificate from the cluster CA", host))
 	}
 	return warnings
+}
+
+// Expiry returns a phrase such as "expires on 2030-01-31" if a certificate's end deserves a warning, and otherwise "". A
+// certificate that is renewed automatically may be short-lived, so its coming end matters only if renewal has stalled.
+func Expiry(end time.Time, stalled bool, now time.Time) string {
+	switch {
+	case end.Before(now):
+		return "expired on " + end.Format(time.DateOnly)
+	case stalled && end.Sub(now) < record.CertificateExpiryWarning:
+		return "expires on " + end.Format(time.DateOnly)
+	}
+	return ""
 }

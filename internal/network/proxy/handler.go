@@ -1,0 +1,248 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+)
+
+// ChallengePath is the prefix of the paths of HTTP-01 challenges.
+const ChallengePath = "/.well-known/acme-challenge/"
+
+// statusClientLeft is logged if the client left before the response, as nginx does.
+const statusClientLeft = 499
+
+// validToken matches the base64url alphabet (RFC 8555, section 8.3).
+var validToken = regexp.MustCompile(`^[A-Za-z0-9_-]{1,256}$`)
+
+func keyAuthorization(token, thumbprint string) string { return token + "." + thumbprint }
+
+// ServeChallenge answers an HTTP-01 challenge for an ACME account. It answers for any token, so servers need not share
+// pending orders. A response is of use only to the owner of the account key.
+func ServeChallenge(w http.ResponseWriter, r *http.Request, thumbprint string) {
+	token, ok := strings.CutPrefix(r.URL.Path, ChallengePath)
+	if !ok || !validToken.MatchString(token) || thumbprint == "" {
+		http.NotFound(w, r)
+		return
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	_, _ = io.WriteString(w, keyAuthorization(token, thumbprint)) // The client may have disconnected.
+}
+
+// servePlain serves port 80.
+func (p *Proxy) servePlain(w http.ResponseWriter, r *http.Request) {
+	t, host := p.table.Load(), hostOf(r)
+	switch {
+	case strings.HasPrefix(r.URL.Path, ChallengePath):
+		ServeChallenge(w, r, t.Thumbprint)
+	case t.site(host) == nil:
+		http.NotFound(w, r)
+	default:
+		http.Redirect(w, r, "https://"+host+r.URL.RequestURI(), http.StatusPermanentRedirect)
+	}
+}
+
+func hostOf(r *http.Request) string { return (&url.URL{Host: r.Host}).Hostname() }
+
+// exchange is the state of one request on port 443.
+type exchange struct {
+	route  *route
+	client netip.Addr
+	conn   net.Conn
+	cancel context.CancelFunc
+	// unwatch ends the wait for the removal of the backend that has responded. It may be nil.
+	unwatch func() bool
+
+	status int
+	bytes  uint64
+	err    error
+}
+
+type exchangeKey struct{}
+
+func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{}).(*exchange) }
+
+// abort ends the request, whatever it is waiting for, together with its connection.
+func (x *exchange) abort() {
+	x.cancel()
+	_ = x.conn.Close()
+}
+
+// watch aborts the request unless the timer is stopped within stallTimeout.
+func (x *exchange) watch() *time.Timer { return time.AfterFunc(stallTimeout, x.abort) }
+
+// serveSecure serves port 443.
+func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
+	if r.ProtoMajor == 1 && r.ContentLength != 0 {
+		// The server discards the rest of the body: by default as soon as the response begins, and otherwise after it.
+		control := http.NewResponseController(w)
+		_ = control.EnableFullDuplex() // These calls fail only for other types of w, or on a closed connection.
+		defer func() { _ = control.SetReadDeadline(time.Now().Add(headerTimeout)) }()
+	}
+	t := p.table.Load()
+	var route *route
+	var ambiguous bool
+	if s := t.site(hostOf(r)); s != nil {
+		route, ambiguous = s.match(r.URL.Path)
+	}
+	switch {
+	case ambiguous || r.Method == http.MethodConnect || !strings.HasPrefix(r.URL.Path, "/"): // An opaque URL has no path.
+		w.WriteHeader(http.StatusBadRequest)
+	case route == nil:
+		w.WriteHeader(http.StatusNotFound)
+	default:
+		conn := r.Context().Value(connKey{}).(net.Conn)
+		p.serveRoute(w, r, &exchange{route: route, conn: conn, client: t.clientAddress(peerOf(conn))})
+	}
+}
+
+// serveRoute holds a slot until the client has accepted the whole body. An HTTP/2 client can withhold that forever, so the
+// proxy's own responses have no body.
+func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) {
+	began := time.Now()
+	defer func() { p.finish(x, r, began) }() // ReverseProxy panics to abort a response.
+	if allowed := x.route.AllowedSources; len(allowed) > 0 && !containsAddress(allowed, x.client) {
+		x.status = http.StatusForbidden
+		w.WriteHeader(x.status)
+		return
+	}
+	ctx, cancel := context.WithCancel(context.WithValue(r.Context(), exchangeKey{}, x))
+	defer cancel()
+	x.cancel = cancel
+	defer p.requests.admit(clientOf(x.conn), x.abort)()
+	forwarded, response := r.WithContext(ctx), watchedResponse{w, x}
+	if r.ContentLength != 0 && !isGRPC(r) { // A gRPC stream may be idle for any time.
+		forwarded.Body = watchedBody{r.Body, x}
+	}
+	if p.forwarder.ServeHTTP(response, forwarded); r.ProtoMajor == 2 && x.bytes > 0 {
+		_ = response.FlushError() // The client may have left.
+	}
+}
+
+func (p *Proxy) finish(x *exchange, r *http.Request, began time.Time) {
+	if x.unwatch != nil {
+		x.unwatch()
+	}
+	e := Entry{
+		Time: began, Client: x.client.String(), Method: r.Method, Host: r.Host, Path: r.URL.EscapedPath(), UserAgent: r.UserAgent(),
+		Status: x.status, Bytes: x.bytes, Duration: time.Since(began),
+	}
+	if x.err != nil {
+		e.Error = x.err.Error()
+	}
+	x.route.stats.record(e)
+	p.accessLog.add(x.route.ID, e)
+}
+
+func (p *Proxy) newForwarder() *httputil.ReverseProxy {
+	return &httputil.ReverseProxy{
+		Rewrite: rewrite, Transport: balancer{&p.table}, BufferPool: &bufferPool{}, ErrorLog: p.quietLog(),
+		ModifyResponse: func(res *http.Response) error {
+			exchangeOf(res.Request.Context()).status = res.StatusCode
+			return nil
+		},
+		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
+			x := exchangeOf(r.Context())
+			switch x.err = err; {
+			case r.Context().Err() != nil:
+				x.status = statusClientLeft
+			case errors.Is(err, errNoBackend):
+				x.status = http.StatusServiceUnavailable
+			default:
+				x.status = http.StatusBadGateway
+			}
+			w.WriteHeader(x.status)
+		},
+	}
+}
+
+// rewrite prepares a request for a backend. It keeps the host, the path and the query.
+func rewrite(r *httputil.ProxyRequest) {
+	r.Out.URL.Scheme, r.Out.URL.Host, r.Out.URL.RawQuery = "http", "backend", r.In.URL.RawQuery
+	header := r.Out.Header
+	for name := range header {
+		if claimsOrigin(name) {
+			delete(header, name)
+		}
+	}
+	// A tunnel of HTTP/2 would carry further requests past the routes.
+	if strings.Contains(strings.ToLower(header.Get("Upgrade")), "h2") {
+		header.Del("Upgrade")
+		header.Del("Connection")
+	}
+	client := exchangeOf(r.In.Context()).client.String()
+	header["X-Forwarded-For"], header["X-Real-Ip"] = []string{client}, []string{client}
+	header["X-Forwarded-Host"], header["X-Forwarded-Proto"] = []string{r.In.Host}, []string{"https"}
+}
+
+// claimsOrigin reports whether backends trust a header, in canonical form, to come from a proxy. CGI and its successors
+// do not distinguish an underscore from a hyphen.
+func claimsOrigin(name string) bool {
+	if !strings.HasPrefix(name, "X") {
+		return false
+	}
+	name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
+	return strings.HasPrefix(name, "x-forwarded-") || name == "x-real-ip"
+}
+
+// watchedBody aborts a request whose client stops sending the body.
+type watchedBody struct {
+	body io.ReadCloser
+	x    *exchange
+}
+
+func (b watchedBody) Read(p []byte) (int, error) {
+	defer b.x.watch().Stop()
+	return b.body.Read(p)
+}
+
+// Close may read the rest of the body.
+func (b watchedBody) Close() error {
+	defer b.x.watch().Stop()
+	return b.body.Close()
+}
+
+// watchedResponse counts the bytes of a response, and aborts it if the client stops accepting them.
+type watchedResponse struct {
+	http.ResponseWriter
+
+	x *exchange
+}
+
+func (w watchedResponse) Write(p []byte) (int, error) {
+	defer w.x.watch().Stop()
+	n, err := w.ResponseWriter.Write(p)
+	w.x.bytes += uint64(n)
+	return n, err
+}
+
+// FlushError and Unwrap serve http.ResponseController.
+func (w watchedResponse) FlushError() error {
+	defer w.x.watch().Stop()
+	return http.NewResponseController(w.ResponseWriter).Flush()
+}
+
+func (w watchedResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+const bufferBytes = 32 << 10
+
+// bufferPool implements httputil.BufferPool.
+type bufferPool struct{ pool sync.Pool }
+
+func (p *bufferPool) Get() []byte {
+	if b, ok := p.pool.Get().(*[bufferBytes]byte); ok {
+		return b[:]
+	}
+	return make([]byte, bufferBytes)
+}
+
+func (p *bufferPool) Put(b []byte) { p.pool.Put((*[bufferBytes]byte)(b)) }

@@ -1,0 +1,133 @@
+package proxy
+
+import (
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// These limits bound what clients can make a proxy hold.
+const (
+	// maxConnections applies to each port.
+	maxConnections = 8192
+	maxRequests    = 8192
+	// maxTunnels applies to a relay, and includes idle connections.
+	maxTunnels = 16384
+	maxHeaderBytes = 64 << 10
+	// receiveWindow is how much an HTTP/2 peer may send ahead.
+	receiveWindow = 512 << 10
+	// headerTimeout applies to the TLS handshake, and to the header of an HTTP/1 request.
+	headerTimeout = 10 * time.Second
+	idleTimeout   = 90 * time.Second
+	// stallTimeout is how long a client may send nothing of a request's body, or acknowledge nothing of a response.
+	stallTimeout = 2 * time.Minute
+)
+
+// evictionSample is the number of slots among which a full fairShare chooses its victim. If one client has half of the
+// slots, another client is the victim once in 65,536 times.
+const evictionSample = 16
+
+// fairShare divides a fixed number of slots among clients. It never refuses a client, because slow clients could then lock
+// out all others. Instead, it takes a slot from a client that has many. It is safe for concurrent use.
+type fairShare[K comparable] struct {
+	limit int
+
+	mu    sync.Mutex
+	slots []*slot[K]
+	held  map[K]int
+}
+
+type slot[K comparable] struct {
+	client K
+	evict  func()
+	// index is the position in fairShare.slots, or -1 after the release.
+	index int
+}
+
+func newFairShare[K comparable](limit int) *fairShare[K] {
+	return &fairShare[K]{limit: limit, held: map[K]int{}}
+}
+
+// admit gives a client a slot until release is called, or until the slot is taken away with evict. Release may be
+// called repeatedly.
+func (f *fairShare[K]) admit(client K, evict func()) (release func()) {
+	s := &slot[K]{client: client, evict: evict}
+	if victim := f.add(s); victim != nil {
+		victim.evict()
+	}
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.remove(s)
+	}
+}
+
+func (f *fairShare[K]) add(s *slot[K]) (victim *slot[K]) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.slots) >= f.limit {
+		for range evictionSample {
+			if other := f.slots[rand.IntN(len(f.slots))]; victim == nil || f.held[other.client] > f.held[victim.client] {
+				victim = other
+			}
+		}
+		f.remove(victim)
+	}
+	s.index, f.slots = len(f.slots), append(f.slots, s)
+	f.held[s.client]++
+	return victim
+}
+
+func (f *fairShare[K]) remove(s *slot[K]) {
+	if s.index < 0 {
+		return
+	}
+	last := len(f.slots) - 1
+	f.slots[s.index], f.slots[last].index = f.slots[last], s.index
+	f.slots[last], f.slots, s.index = nil, f.slots[:last], -1
+	if f.held[s.client]--; f.held[s.client] == 0 {
+		delete(f.held, s.client)
+	}
+}
+
+// fairListener limits its open connections with a fairShare.
+type fairListener struct {
+	net.Listener
+
+	share *fairShare[netip.Prefix]
+}
+
+func limitConnections(ln net.Listener) net.Listener { return fairListener{ln, newFairShare[netip.Prefix](maxConnections)} }
+
+func (l fairListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &admittedConn{conn, l.share.admit(clientOf(conn), func() { _ = conn.Close() })}, nil
+}
+
+type admittedConn struct {
+	net.Conn
+
+	release func()
+}
+
+func (c *admittedConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+func peerOf(conn net.Conn) netip.Addr {
+	peer, _ := conn.RemoteAddr().(*net.TCPAddr)
+	return peer.AddrPort().Addr().Unmap()
+}
+
+// clientOf returns the addresses that count as one client. An IPv6 subscriber can have a whole /48.
+func clientOf(conn net.Conn) netip.Prefix {
+	peer := peerOf(conn).WithZone("")
+	client, _ := peer.Prefix(min(peer.BitLen(), 48))
+	return client
+}

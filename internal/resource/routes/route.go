@@ -1,0 +1,180 @@
+// Package routes holds the rules of routes and domains, and reads the access logs (docs/decisions/0124). Serving routes
+// belongs in package network/proxy, and obtaining their certificates in package controller/certificates.
+package routes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/machines"
+	"github.com/argon-cluster/argon/internal/resource/standard"
+)
+
+// maxRoutes limits the routes that a project's members can create. Each takes memory and log space on every server.
+const maxRoutes = 200
+
+var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,252}$`)
+
+// Kind returns the rules of routes.
+func Kind() standard.Kind {
+	return standard.Rules[*catalogv1.Route, *argonv1.Route]{
+		CheckName: checkName, Check: checkGrant, Default: normalize, Validate: validate, Plan: plan, Show: show,
+	}
+}
+
+func checkName(name string) error {
+	if !validName.MatchString(name) {
+		return resource.Invalidf(`invalid route name %.80q (want up to 253 lowercase letters, digits, ".", "_" and "-")`, name)
+	}
+	return nil
+}
+
+// checkGrant lets a project's members use only its domains. Only a cluster admin can change a route outside them.
+func checkGrant(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error {
+	if resource.IsClusterAdmin(ctx, w.State) {
+		return nil
+	}
+	project, host := w.State.Project(), r.GetSpec().GetHost()
+	if !w.State.MayRoute(project, host) {
+		return resource.Errorf(resource.ReasonNotAllowed, "a cluster admin has not granted a domain with the host %.253q to project %s",
+			host, record.ProjectName(project)).Suggest(resource.Remedy(resource.ActionList, catalog.KindDomain, ""))
+	}
+	if old == nil && len(slices.Collect(w.State.Routes.InProject())) >= maxRoutes {
+		return resource.Errorf(resource.ReasonTooMany, "project %s: only a cluster admin may create more than %d routes",
+			record.ProjectName(project), maxRoutes)
+	}
+	return nil
+}
+
+func normalize(_ context.Context, _ *catalog.State, r *catalogv1.Route) error {
+	s := r.GetSpec()
+	if strings.HasPrefix(s.GetPathPrefix(), "/") {
+		s.PathPrefix = strings.TrimSuffix(path.Clean(s.GetPathPrefix()), "/")
+	}
+	for i, text := range s.GetAllowedSources() {
+		if a, err := netip.ParseAddr(text); err == nil && a.Zone() == "" {
+			s.AllowedSources[i] = netip.PrefixFrom(a, a.BitLen()).String()
+		}
+	}
+	return nil
+}
+
+func validate(r *catalogv1.Route) error {
+	s := r.GetSpec()
+	if !record.IsDNSName(strings.TrimPrefix(s.GetHost(), "*.")) {
+		return fmt.Errorf("invalid host %q (want a lowercase DNS name outside argon.internal, such as photos.example.com)", s.GetHost())
+	}
+	for _, text := range s.GetAllowedSources() {
+		if p, err := netip.ParsePrefix(text); err != nil || p != p.Masked() || p.Addr().Is4In6() {
+			return fmt.Errorf("invalid allowed source %q (want an IP address, or a subnet such as 192.0.2.0/24)", text)
+		}
+	}
+	return nil
+}
+
+func plan(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error {
+	st, is := w.State, resource.Object{Kind: catalog.KindRoute, Name: r.GetMeta().GetName()}
+	w.Txn.Serialize(st.Revision) // The checks span routes, domains and published ports.
+	if old.GetSpec().GetHost() != r.GetSpec().GetHost() {
+		r.Certificate, r.ChallengeToken = nil, ""
+	}
+	if record.RouteTarget(old) != record.RouteTarget(r) {
+		if err := checkTarget(st, r.GetSpec()); err != nil {
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: %w", is, err)
+		}
+	}
+	if app := st.Apps.Get(r.GetSpec().GetApp()); app != nil && !resource.IsClusterAdmin(ctx, st) {
+		if what := tenancy.Reserved(st, app); what != "" {
+			return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may route to %s", is, what)
+		}
+	}
+	if err := cmp.Or(checkUnique(st, r), checkPorts(st)); err != nil {
+		return resource.Errorf(resource.ReasonInUse, "%s: %w", is, err)
+	}
+	return nil
+}
+
+func checkTarget(st *catalog.State, s *argonv1.RouteSpec) error {
+	app, m := st.Apps.Get(s.GetApp()), st.Machines.Get(s.GetMachine())
+	spec := cmp.Or(app.GetSpec().GetTemplate(), m.GetSpec())
+	switch {
+	case app.GetDesired() == removed || m.GetRun().GetDesired() == removed:
+		return errors.New("the target is being removed")
+	case record.ServesShare(spec):
+		return errors.New("the target must be an app or a machine, and not a share")
+	case m.GetInstanceOf() != nil:
+		return fmt.Errorf("%s is an instance of app %s: route to the app", m.GetMeta().GetName(), m.GetInstanceOf().GetApp())
+	case !isReachable(st, spec):
+		return errNoNetwork
+	}
+	return nil
+}
+
+const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
+
+var errNoNetwork = errors.New("the target has no NIC in an overlay network: connect it to one")
+
+func overlayNIC(st *catalog.State, s *argonv1.MachineSpec) *argonv1.NetworkInterface {
+	for _, nic := range s.GetNetworks() {
+		if st.Networks.Get(nic.GetNetworkId()).GetSpec().GetOverlay() != nil {
+			return nic
+		}
+	}
+	return nil
+}
+
+func isReachable(st *catalog.State, s *argonv1.MachineSpec) bool {
+	return s.GetContainer().GetHostNetwork() || overlayNIC(st, s) != nil
+}
+
+// BackendAddress returns the IP address at which a workload's own server reaches it, or "". An address in a bridged
+// network does not count, because the guest could claim that of any host.
+func BackendAddress(st *catalog.State, s *argonv1.MachineSpec) string {
+	if s.GetContainer().GetHostNetwork() {
+		return "127.0.0.1"
+	}
+	return cmp.Or(overlayNIC(st, s).GetAddresses()...)
+}
+
+// checkUnique keeps a host in one project, because browsers do not isolate the paths of a host from each other.
+func checkUnique(st *catalog.State, r *catalogv1.Route) error {
+	host, prefix := r.GetSpec().GetHost(), r.GetSpec().GetPathPrefix()
+	if slices.Contains(st.ClusterHosts(), host) {
+		return fmt.Errorf("%s is the name of the console or of a server: choose another host", host)
+	}
+	for other := range st.RoutesOfHost(host) {
+		switch {
+		case other.GetMeta().GetId() == r.GetMeta().GetId():
+		case !st.Owns(other):
+			return fmt.Errorf("another project has a route for %s", host)
+		case strings.EqualFold(other.GetSpec().GetPathPrefix(), prefix) && other.GetMeta().GetName() != r.GetMeta().GetName():
+			return fmt.Errorf("route %s already serves %s%s", other.GetMeta().GetName(), host, prefix)
+		}
+	}
+	return nil
+}
+
+func checkPorts(st *catalog.State) error {
+	for _, port := range []uint32{record.HTTPPort, record.HTTPSPort} {
+		if owner := machines.OtherPublisher(st, "", &argonv1.PublishedPort{ClusterPort: port}); owner != "" {
+			return fmt.Errorf("routes need port %d, which is published by %s: unpublish it first", port, owner)
+		}
+	}
+	if set := st.Cluster.GetSettings(); set.GetAcmeHttpPort() == record.HTTPSPort {
+		return fmt.Errorf("routes need port %d, which is the ACME challenge port", record.HTTPSPort)
+	}
+	return nil
+}

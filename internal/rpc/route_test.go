@@ -1,0 +1,57 @@
+package rpc
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/argon-cluster/argon/internal/auth/authz"
+)
+
+func TestRouteGrants(t *testing.T) {
+	w := newTenants(t)
+	w.addNetworks()
+	editor := w.member("editor", authz.Admin, "shop")
+	editor.create("network", "net", `{}`)
+	editor.create("app", "site", appSample(`"stopped": true`))
+	route := func(name, host, path, target string) string {
+		spec := fmt.Sprintf(`{"host": %q, "pathPrefix": %q, %s, "port": 80}`, host, path, target)
+		return resourceField("route", fmt.Sprintf(`"name": %q`, name), spec)
+	}
+	domain := func(name, spec string) string { return resourceField("domain", fmt.Sprintf(`"name": %q`, name), spec) }
+	const site, web = `"app": "site"`, `"machine": "web"`
+
+	editor.fails("has not granted", "CreateResource", "{%s}", route("a", "www.example.com", "", site))
+	editor.fails("permission_denied", "CreateResource", "{%s}", domain("example.com", `{"projects": ["shop"]}`))
+	const settings = `{"projects": ["shop"], "dnsProvider": "duckdns", "dnsCredentials": "{\"api_token\": \"hunter2\"}"}`
+	w.root.create("domain", "example.com", settings)
+	w.root.create("domain", "private.example.com", `{}`)
+	for _, host := range []string{"badexample.com", "com", "*.com", "private.example.com", "a.private.example.com"} {
+		editor.fails("has not granted", "CreateResource", "{%s}", route("a", host, "", site))
+	}
+	editor.fails(`"web" does not exist`, "CreateResource", "{%s}", route("a", "www.example.com", "", web))
+	editor.ok("CreateResource", "{%s}", route("a", "www.example.com", "/a", site))
+	editor.fails("already serves", "CreateResource", "{%s}", route("b", "www.example.com", "/A/", site))
+	editor.fails("has not granted", "UpdateResource", "{%s}", route("a", "example.org", "", site))
+	editor.fails("used by route shop/a", "DeleteResource", `{"kind": "app", "name": "site"}`)
+	w.root.fails("another project", "CreateResource", "{%s}", route("b", "www.example.com", "/b", web))
+
+	if res := editor.ok("ListResources", `{"kind": "domain"}`); !res.has("shop/a") || res.has("private") || res.has("duckdns") {
+		t.Errorf("got %s, want only the granted domain, without its settings", res)
+	}
+	if res := w.root.ok("ListResources", `{"kind": "domain"}`); res.has("hunter2") {
+		t.Errorf("got %s, want no credentials", res)
+	}
+	const keeps = "keeps its grant for www.example.com"
+	w.root.fails(keeps, "UpdateResource", "{%s}", domain("example.com", `{"projects": ["default"]}`))
+	w.root.fails(keeps, "CreateResource", "{%s}", domain("www.example.com", `{}`))
+	w.root.fails(keeps, "DeleteResource", `{"kind": "domain", "name": "example.com"}`)
+
+	w.root.fails("is the host of route", "SetCluster", `{"settings": {"consoleName": "www.example.com"}}`)
+	w.root.ok("SetCluster", `{"settings": {"consoleName": "argon.example.com"}}`)
+	editor.fails("name of the console", "CreateResource", "{%s}", route("b", "argon.example.com", "", site))
+	publish := resourceField("machine", `"name": "web"`, `{"ports": [{"clusterPort": 443, "guestPort": 443}]}`)
+	w.root.fails("is used by routes", "UpdateResource", "{%s}", publish)
+	editor.ok("DeleteResource", `{"kind": "route", "name": "a"}`)
+	w.root.ok("UpdateResource", "{%s}", publish)
+	editor.fails("published by another project", "CreateResource", "{%s}", route("a", "www.example.com", "", site))
+}
