@@ -50,7 +50,7 @@ const (
 	ofNIC          = "of-card"
 	anyApp         = "app" // every app has this link, whereas the links above are conditional
 	anyStore       = "store"
-	anyRoute = "route" // routes and domains
+	anyRoute       = "route" // routes and domains
 )
 
 func serverLinks(s *argonv1.Server) []string {

@@ -19,7 +19,9 @@ func routeLinks(r *catalogv1.Route) []string {
 func domainLinks(d *catalogv1.Domain) []string { return append(nameLinks(d), anyRoute) }
 
 // RoutesOfHost yields the routes that have exactly this host, in all projects.
-func (st *State) RoutesOfHost(host string) iter.Seq[*catalogv1.Route] { return st.Routes.Linked(toHost(host)) }
+func (st *State) RoutesOfHost(host string) iter.Seq[*catalogv1.Route] {
+	return st.Routes.Linked(toHost(host))
+}
 
 // RouteBackends returns a route's machine, or the instances of its app, in any state.
 func (st *State) RouteBackends(r *catalogv1.Route) []*catalogv1.Machine {

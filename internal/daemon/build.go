@@ -104,7 +104,7 @@ type components struct {
 	ports     *network.Ports
 	networks  *agentnetwork.Reconciler
 	closed    *publish.Closed
-	proxy *frontend.Proxy
+	proxy     *frontend.Proxy
 	// guestPorts holds the local addresses behind the published ports.
 	guestPorts *publish.Guests
 	// transport transfers guest state to other servers.

@@ -36,7 +36,7 @@ func (p paths) cephClients() string  { return filepath.Join(p.runDir, "ceph-clie
 func (p paths) ceph() string         { return filepath.Join(p.dir, "ceph") }
 func (p paths) cephSockets() string  { return filepath.Join(p.runDir, "ceph-sockets") }
 func (p paths) proxySockets() string { return filepath.Join(p.runDir, "proxy") }
-func (p paths) proxyLogs() string { return filepath.Join(p.dir, "proxy-log") }
+func (p paths) proxyLogs() string    { return filepath.Join(p.dir, "proxy-log") }
 func (p paths) images() string       { return filepath.Join(p.dir, "images") }
 func (p paths) volumes() string      { return filepath.Join(p.dir, "volumes") }
 func (p paths) local() string        { return filepath.Join(p.volumes(), localDir) }

@@ -40,7 +40,7 @@ type (
 	networkService = networks.Service
 	appService     = apps.Service
 	imageService   = images.Service
-	routeService = routes.Service
+	routeService   = routes.Service
 	secretService  = secrets.Service
 	usageService   = usage.Service
 	diskKeyService = diskkeys.Service

@@ -40,6 +40,14 @@ func startRouteCluster(t *testing.T, servers int) routeCluster {
 	return c
 }
 
+// prints ends the test after a failure, because the following steps would only wait.
+func (c routeCluster) prints(line, pattern string) {
+	c.T.Helper()
+	if c.imageCluster.prints(line, pattern); c.T.Failed() {
+		c.T.FailNow()
+	}
+}
+
 // browser returns a client that reaches every host at an IP address, and trusts a CA.
 func (c routeCluster) browser(ip, caPEM string) *http.Client {
 	roots := x509.NewCertPool()
@@ -145,7 +153,8 @@ func TestRoutes(t *testing.T) {
 
 	c.withoutFailures("rolling update", http.MethodPost, browsers, func() { c.prints("app update web -- second", "") })
 	c.awaitPage(browsers[0], "https://"+siteHost+"/", "^200 .* second")
-	c.withoutFailures("drain", http.MethodPost, browsers, func() { c.prints("server drain "+c.serverOfInstance(), "") })
+	drained := c.serverOfInstance()
+	c.withoutFailures("drain", http.MethodPost, browsers, func() { c.prints("server drain --yes "+drained, "") })
 	c.write("compose.yaml", `{name: shop, services: {a: {image: web, command: third,
 		x-argon: {routes: [{host: %s/admin, port: 80, allow: [192.0.2.0/24]}]}}}}`, siteHost)
 	c.withoutFailures("route change", http.MethodPost, browsers, func() {
@@ -158,7 +167,7 @@ func TestRoutes(t *testing.T) {
 	c.withoutFailures("restart of the only instance", http.MethodGet, browsers, func() { c.prints("app restart shop-a", "") })
 	c.prints("route set "+siteHost+" --to app/web:80", "")
 	c.prints("delete -f . --yes", "")
-	c.prints("server activate s1 s2 s3", "")
+	c.prints("server activate "+drained, "")
 
 	c.withoutFailures("daemon restarts", http.MethodPost, browsers, func() {
 		for _, s := range c.Servers() {
@@ -210,7 +219,8 @@ func TestRouteFaults(t *testing.T) {
 		return err
 	}))
 	c.prints("server set s4 --roles compute,store", "")
-	c.prints("app run far --image web --on s4 -- far", "")
+	c.prints("server set s4 --label far=yes", "")
+	c.prints("app run far --image web --on-label far=yes -- far", "")
 	c.prints("route create "+siteHost+" --to app/far:80", "ready")
 	awaitConsoleWarning(c.Cluster, "server s2 cannot serve routes: listen tcp :443")
 	must(t, squatter.Close())
@@ -239,18 +249,22 @@ func TestRouteFaults(t *testing.T) {
 	c.awaitPage(floating, url, "^200 .* far")
 
 	last := c.Other(lost.Name, second.Name, "s4")
-	c.Argon(last, "ha", "pause") // The instance then keeps running without quorum.
+	c.Argon(last, "cluster", "ha", "pause") // The instance then keeps running without quorum.
 	browser := []*http.Client{c.browser(last.Address, ca)}
 	c.withoutFailures("loss of quorum", http.MethodPost, browser, func() {
 		must(t, second.Kill(ctx))
 		must(t, last.Kill(ctx, devcluster.Daemon))
+		c.Eventually("the new daemon lacks quorum", func() bool {
+			log, _ := os.ReadFile(last.LogPath())
+			return strings.Contains(string(log), "from the last known state")
+		})
 		c.ArgonFails(last, "route", "rm", siteHost)
 	})
 	must(t, syscall.Kill(c.proxyPID(last), syscall.SIGKILL))
 	c.awaitPage(browser[0], url, "^200 .* far")
 }
 
-// TestRouteCertificates obtains certificates from Pebble with each type of challenge, and uses an uploaded one.
+// TestRouteCertificates obtains certificates from Pebble with each type of challenge, and uses and restores an uploaded one.
 func TestRouteCertificates(t *testing.T) {
 	c := startRouteCluster(t, 3)
 	zone := c.startZone()
@@ -304,6 +318,15 @@ func TestRouteCertificates(t *testing.T) {
 	c.awaitPage(c.browser(c.S(3).Address, upload.caPEM), "https://www.example.org/", "^200")
 	awaitConsoleWarning(c.Cluster, "certificate for www.example.org expires")
 
+	c.NewBackupTarget()
+	c.prints("backup create cluster app/web", "")
+	c.prints("route rm www.example.org", "")
+	c.prints("domain rm example.org", "")
+	c.prints("backup restore cluster", "")
+	c.prints("app stop web", "")
+	c.prints("backup restore app/web --replace", "")
+	c.awaitPage(c.browser(c.S(3).Address, upload.caPEM), "https://www.example.org/", "^200")
+
 	c.prints("cluster set --acme-directory=", "")
 	c.awaitPage(c.browser(c.S(3).Address, clusterCA(c.Cluster)), "https://"+siteHost+"/", "^200")
 }
@@ -354,7 +377,7 @@ func (c routeCluster) startZone() *atomic.Pointer[dns.TXT] {
 func TestPrometheusApp(t *testing.T) {
 	c := startRouteCluster(t, 3)
 	ca := clusterCA(c.Cluster)
-	c.prints("user create prometheus", "")
+	c.prints("user create prometheus --no-password", "")
 	c.prints("role grant viewer --user prometheus --cluster", "")
 	c.write("token", "%s", c.Argon(c.S(1), "api-token", "create", "--user", "prometheus"))
 	c.write("ca.pem", "%s", ca)
@@ -369,7 +392,7 @@ func TestPrometheusApp(t *testing.T) {
 `, c.S(3).Address)
 	c.locally(`p=$(command -v prometheus); tar -chf root.tar ca.pem prometheus.yml $p $(ldd $p | grep -o '/[^ ]*')`)
 	c.prints("image import prometheus root.tar --format app", "")
-	c.prints("secret create token --from-file token", "")
+	c.prints("secret set token --file token", "")
 	const command = " --image prometheus --secret token -- /usr/bin/prometheus --config.file /prometheus.yml --storage.tsdb.path /data"
 	c.prints("app run allowed --api-access"+command, "")
 	c.prints("app run denied"+command, "")
@@ -377,10 +400,10 @@ func TestPrometheusApp(t *testing.T) {
 	c.prints("route create denied.example.com --to app/denied:9090", "")
 	browser := c.browser(c.S(2).Address, ca)
 	for query, want := range map[string]string{
-		"allowed.example.com/api/v1/query?query=sum(up)":                                                `"3"\]`,
+		"allowed.example.com/api/v1/query?query=sum(up)":                                                 `"3"\]`,
 		"allowed.example.com/api/v1/query?query=sum(argon_route_requests_total{code='2xx'})%20>bool%200": `"1"\]`,
-		"allowed.example.com/api/v1/targets":                                                            "Only the API port",
-		"denied.example.com/api/v1/targets":                                                             "17440: connect: connection refused",
+		"allowed.example.com/api/v1/targets":                                                             "Only the API port",
+		"denied.example.com/api/v1/targets":                                                              "17440: connect: connection refused",
 	} {
 		c.awaitPage(browser, "https://"+query, want)
 	}

@@ -202,6 +202,17 @@ test("trace a packet through a firewall rule", async ({ page }) => {
   await expect(page.getByText("Dropped")).toContainText("no-smtp");
 });
 
+test("route a host to a machine", async ({ page }) => {
+  await page.goto("/networks");
+  await link(page, "Domains").click();
+  await perform(page, "Add domain", { Name: "example.com", "Granted to projects": "default" });
+  await link(page, "Routes").click();
+  await perform(page, "Create route", { Host: "www.example.com/count", Target: "machine/web:80" });
+  await expect(page.locator("tbody")).toContainText("Cluster CA");
+  expect(argon("domain", "ls")).toContain("www.example.com_count");
+  argon("route", "rm", "www.example.com_count");
+});
+
 test("run a job, and remove machines in bulk", async ({ page }) => {
   await page.goto("/apps/jobs");
   await perform(page, "Run job", { Name: "report", Image: "busybox", Arguments: "true" });

@@ -34,7 +34,7 @@ import (
 const (
 	// retryInterval is the longest time between two passes while a store is deployed.
 	retryInterval = 5 * time.Second
-	passTimeout  = 5 * time.Minute
+	passTimeout   = 5 * time.Minute
 )
 
 // Clients provides access to a store by name.

@@ -25,7 +25,7 @@ const (
 // Challenges answers the console's HTTP-01 challenges, unless the proxy has their port. All fields are required.
 type Challenges struct {
 	ServerID string
-	View *catalog.View
+	View     *catalog.View
 	Log      *slog.Logger
 }
 
@@ -71,7 +71,9 @@ func (c Challenges) awaitOtherAddress(ctx context.Context, address string) {
 }
 
 func (c Challenges) serve(ln net.Listener) {
-	answer := func(w http.ResponseWriter, r *http.Request) { proxy.ServeChallenge(w, r, c.View.State().Cluster.GetAcmeThumbprint()) }
+	answer := func(w http.ResponseWriter, r *http.Request) {
+		proxy.ServeChallenge(w, r, c.View.State().Cluster.GetAcmeThumbprint())
+	}
 	server := &http.Server{
 		Handler: http.HandlerFunc(answer), ReadTimeout: challengeTimeout, WriteTimeout: challengeTimeout,
 		MaxHeaderBytes: maxChallengeHeaderBytes,

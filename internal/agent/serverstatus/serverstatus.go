@@ -39,8 +39,8 @@ type Reporter struct {
 	Observe func() (*argonv1.Server, error)
 	// PortsChanged, SpaceChanged and ProxyChanged trigger an immediate report.
 	PortsChanged, SpaceChanged, ProxyChanged <-chan struct{}
-	Peers                      Peers
-	Log                        *slog.Logger
+	Peers                                    Peers
+	Log                                      *slog.Logger
 
 	clockOffset atomic.Int64 // in nanoseconds
 }

@@ -83,6 +83,10 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		c.fail(key, "%s cannot be mounted, because there is no Docker API: %s", name, dockerAPIReplacements)
 		return
 	}
+	if m.Source == "/lib/modules" || m.Source == "/usr/lib/modules" {
+		c.warn(key, "%s is not mounted, because containers cannot load kernel modules: load them on the servers", name)
+		return
+	}
 	advice := ""
 	if filepath.IsAbs(m.written) && share.IsGrantable(m.Source) {
 		if c.mountDefined(key, share.External{Protocol: share.HostPath, Source: m.Source}, mounts) {

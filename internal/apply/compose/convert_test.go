@@ -88,7 +88,8 @@ func TestConvert(t *testing.T) {
 		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app health: noRestart: true updateOrder`, ""},
 		{"job", web("depends_on: {init: {condition: service_completed_successfully}}") + "  init: {image: app, restart: 'on-failure:3'}", `tasks: 1 retries: 3 .*condition: completed`, ""},
 		{"server without restarts", web("restart: 'no', ports: ['80:80']"), `instances: 1`, "restarts after every exit"},
-		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1`, "port 80 is not published"},
+		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1 - clusterPort: [23]\d{4} guestPort: 80`, "port 80 is published as"},
+		{"kernel modules", web("volumes: ['/lib/modules:/lib/modules']"), ``, "load them on the servers"},
 		{"internal network", web("networks: [a, b]") + "networks: {a: {internal: true}, b: {external: true}}", `networkId: b .*networkId: my-shop-a .*name: b external: true`, ""},
 		{"links", web("links: ['db:sql']") + "  db: {image: db}", `aliases: - db - sql`, ""},
 		{"volume", web("volumes: [db:/d]") + "volumes: {db: {x-argon: {size: 1GiB}}}", `kind: volume name: my-shop-db labels: .* spec: sizeBytes: 1GiB`, ""},
@@ -168,8 +169,8 @@ func TestDockerDefaults(t *testing.T) {
 
 func TestConvertErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		web("x-argon: {routes: [{host: a.example.com}]}"): "needs a host and the container",
-		web("x-argon: {routes: [{path: /}]}"): `unknown field "path"`,
+		web("x-argon: {routes: [{host: a.example.com}]}"):                                        "needs a host and the container",
+		web("x-argon: {routes: [{path: /}]}"):                                                    `unknown field "path"`,
 		web("volumes: [./redis:/data]"):                                                          "appears to hold data",
 		web("network_mode: 'container:other'"):                                                   "container:other is not supported",
 		web("volumes: ['/run/dbus:/run/dbus:ro']"):                                               "as an external share",

@@ -2,6 +2,8 @@ package compose
 
 import (
 	"cmp"
+	"fmt"
+	"hash/crc32"
 	"math"
 	"slices"
 	"strconv"
@@ -124,6 +126,13 @@ func (s *service) isIn(network string) bool {
 	return slices.ContainsFunc(s.template.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == network })
 }
 
+// choosePort returns a port below Linux's ephemeral range. It is the same in every apply, so the service does not restart.
+func (s *service) choosePort(p types.ServicePortConfig) uint64 {
+	const first, end = 20000, 32768
+	sum := crc32.ChecksumIEEE(fmt.Appendf(nil, "%s %d", s.app.GetMeta().GetName(), p.Target))
+	return first + uint64(sum)%(end-first)
+}
+
 func (s *service) setPorts() {
 	key := s.key("ports")
 	for _, p := range s.Ports {
@@ -135,8 +144,8 @@ func (s *service) setPorts() {
 		case p.Protocol != "tcp" && p.Protocol != "udp":
 			s.fail(key, "protocol %s is not supported (want tcp or udp)", p.Protocol)
 		case published == 0:
-			s.warn(key, "port %d is not published, because Argon does not choose a port: write %[1]d:%[1]d", p.Target)
-			continue
+			published = s.choosePort(p)
+			s.warn(key, "port %d is published as %d: to choose the port, write PORT:%[1]d", p.Target, published)
 		case isRange:
 			s.warn(key, "only port %d of %s is published, and it is balanced across all instances", published, p.Published)
 		}

@@ -19,7 +19,9 @@ const RouteCertificatePrefix = "route-certificate-"
 var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // IsDNSName reports whether name is a lowercase DNS name outside argon.internal.
-func IsDNSName(name string) bool { return len(name) <= 253 && dnsName.MatchString(name) && ValidAddress(name) }
+func IsDNSName(name string) bool {
+	return len(name) <= 253 && dnsName.MatchString(name) && ValidAddress(name)
+}
 
 // ServesRoutes reports whether a server accepts requests for routes. A confined server must not have their keys (A3).
 func ServesRoutes(s *argonv1.Server) bool { return HasRole(s, RoleVote) }
@@ -47,4 +49,6 @@ func ParseRoute(text string) (name, host, pathPrefix string) {
 }
 
 // RouteTarget returns the ID of a route's app or machine.
-func RouteTarget(r *catalogv1.Route) string { return cmp.Or(r.GetSpec().GetApp(), r.GetSpec().GetMachine()) }
+func RouteTarget(r *catalogv1.Route) string {
+	return cmp.Or(r.GetSpec().GetApp(), r.GetSpec().GetMachine())
+}

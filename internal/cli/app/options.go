@@ -59,7 +59,7 @@ func (o *optionFlags) read(given func(string) bool, c *argonv1.Container) error 
 		"entrypoint":         func() { c.Command = []string{o.entrypoint} },
 		"init":               func() { c.Init = o.plain.GetInit() },
 		"stdin-open":         func() { c.StdinOpen = o.plain.GetStdinOpen() },
-		"api-access": func() { c.ApiAccess = o.plain.GetApiAccess() },
+		"api-access":         func() { c.ApiAccess = o.plain.GetApiAccess() },
 		"host-network":       func() { c.HostNetwork = o.plain.GetHostNetwork() },
 		"no-new-privileges":  func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
 		"stop-signal":        func() { c.StopSignal = o.plain.GetStopSignal() },

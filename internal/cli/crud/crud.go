@@ -48,7 +48,7 @@ type Commands[R schema.Object] struct {
 	// Loss describes what the removal of a resource destroys. If it is set, "rm" asks for confirmation.
 	Loss func(name string) string
 	// AwaitCreate, AwaitSet and AwaitRemoval wait until a recorded change has taken effect.
-	AwaitCreate func(context.Context, *client.Client, R) (R, error)
+	AwaitCreate  func(context.Context, *client.Client, R) (R, error)
 	AwaitSet     func(context.Context, *client.Client, R) (R, error)
 	AwaitRemoval func(ctx context.Context, c *client.Client, name string) error
 }

@@ -171,7 +171,7 @@ func (j *job) defineCluster(ctx context.Context, st *catalog.State) (*catalogv1.
 		Notifiers: permanent(st, &st.Notifiers), DevicePools: permanent(st, &st.DevicePools), Policies: permanent(st, &st.BackupPolicies),
 		Networks: permanent(st, &st.Networks), FirewallRules: permanent(st, &st.Firewall),
 		FloatingIps: slices.DeleteFunc(permanent(st, &st.FloatingIPs), (*catalogv1.FloatingIP).GetRemoving),
-		Domains: permanent(st, &st.Domains),
+		Domains:     permanent(st, &st.Domains),
 	}
 	for _, r := range permanent(st, &st.Routes) {
 		saved := &catalogv1.Route{Meta: r.GetMeta(), Spec: proto.CloneOf(r.GetSpec())}

@@ -30,7 +30,7 @@ type request struct {
 	secret, host string
 	source       argonv1.CertificateSource
 	// origin is the webcert.Certificate.Origin that the certificate must have.
-	origin       string
+	origin                  string
 	directory, email, caPEM string
 	// domainID is empty if the host has no domain.
 	domainID         string
@@ -61,7 +61,7 @@ func acmeRequest(st *catalog.State, secret, host string) request {
 	return request{
 		secret: secret, host: host, source: fromACME,
 		// A rotation of the cluster CA replaces all keys that a former voter may have.
-		origin: set.GetAcmeDirectory() + " " + record.CAID(st.Cluster.GetCaCertificatePem()),
+		origin:    set.GetAcmeDirectory() + " " + record.CAID(st.Cluster.GetCaCertificatePem()),
 		directory: set.GetAcmeDirectory(), email: set.GetAcmeEmail(), caPEM: set.GetAcmeCaPem(),
 		domainID: domain.GetId(), domainGeneration: int64(domain.GetGeneration()),
 	}

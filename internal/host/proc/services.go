@@ -68,8 +68,8 @@ type Services struct {
 type runningService struct {
 	Service
 	group string
-	stop context.CancelFunc
-	done chan struct{}
+	stop  context.CancelFunc
+	done  chan struct{}
 }
 
 // NewServices returns an empty set. The kernel kills its processes when thread exits.

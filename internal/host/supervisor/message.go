@@ -52,7 +52,7 @@ type request struct {
 	Serving bool   `json:"serving,omitempty"`
 	Text    string `json:"text,omitempty"`
 	// Group and Services are the arguments of Client.SetServices.
-	Group string `json:"group,omitempty"`
+	Group    string         `json:"group,omitempty"`
 	Services []proc.Service `json:"services,omitempty"`
 
 	// file is sent as ancillary data with the line.

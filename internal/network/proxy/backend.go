@@ -155,10 +155,11 @@ func isGRPC(req *http.Request) bool {
 func (b *backend) send(x *exchange, req *http.Request) (res *http.Response, sent bool, err error) {
 	ctx, cancel := context.WithCancel(req.Context())
 	attempt, transport := req.WithContext(ctx), b.http1
-	if isGRPC(req) {
-		transport = b.http2
-	}
 	body := &attemptBody{ReadCloser: req.Body}
+	if x.stream != nil {
+		// If the backend ends the call first, the transport must interrupt its read. ReverseProxy's wrapper ignores Close.
+		transport, body.ReadCloser = b.http2, x.stream
+	}
 	if req.Body != nil {
 		attempt.Body = body
 	}

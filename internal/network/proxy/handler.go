@@ -59,6 +59,8 @@ type exchange struct {
 	client netip.Addr
 	conn   net.Conn
 	cancel context.CancelFunc
+	// stream is the body of a gRPC request, and nil for other requests.
+	stream io.ReadCloser
 	// unwatch ends the wait for the removal of the backend that has responded. It may be nil.
 	unwatch func() bool
 
@@ -83,10 +85,8 @@ func (x *exchange) watch() *time.Timer { return time.AfterFunc(stallTimeout, x.a
 // serveSecure serves port 443.
 func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 	if r.ProtoMajor == 1 && r.ContentLength != 0 {
-		// The server discards the rest of the body: by default as soon as the response begins, and otherwise after it.
-		control := http.NewResponseController(w)
-		_ = control.EnableFullDuplex() // These calls fail only for other types of w, or on a closed connection.
-		defer func() { _ = control.SetReadDeadline(time.Now().Add(headerTimeout)) }()
+		// The server then discards the rest of the body. The call fails only on a closed connection.
+		defer func() { _ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(headerTimeout)) }()
 	}
 	t := p.table.Load()
 	var route *route
@@ -120,8 +120,11 @@ func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) 
 	x.cancel = cancel
 	defer p.requests.admit(clientOf(x.conn), x.abort)()
 	forwarded, response := r.WithContext(ctx), watchedResponse{w, x}
-	if r.ContentLength != 0 && !isGRPC(r) { // A gRPC stream may be idle for any time.
+	if isGRPC(r) {
+		x.stream = r.Body // It may be idle for any time.
+	} else if r.ContentLength != 0 {
 		forwarded.Body = watchedBody{r.Body, x}
+		_ = http.NewResponseController(w).EnableFullDuplex() // Otherwise an early response would discard a part of the body.
 	}
 	if p.forwarder.ServeHTTP(response, forwarded); r.ProtoMajor == 2 && x.bytes > 0 {
 		_ = response.FlushError() // The client may have left.
@@ -160,6 +163,9 @@ func (p *Proxy) newForwarder() *httputil.ReverseProxy {
 			default:
 				x.status = http.StatusBadGateway
 			}
+			if r.ProtoMajor == 1 {
+				w.Header().Set("Connection", "close") // The body may be unread.
+			}
 			w.WriteHeader(x.status)
 		},
 	}
@@ -196,19 +202,14 @@ func claimsOrigin(name string) bool {
 
 // watchedBody aborts a request whose client stops sending the body.
 type watchedBody struct {
-	body io.ReadCloser
-	x    *exchange
+	io.ReadCloser
+
+	x *exchange
 }
 
 func (b watchedBody) Read(p []byte) (int, error) {
 	defer b.x.watch().Stop()
-	return b.body.Read(p)
-}
-
-// Close may read the rest of the body.
-func (b watchedBody) Close() error {
-	defer b.x.watch().Stop()
-	return b.body.Close()
+	return b.ReadCloser.Read(p)
 }
 
 // watchedResponse counts the bytes of a response, and aborts it if the client stops accepting them.

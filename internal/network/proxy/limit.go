@@ -14,7 +14,7 @@ const (
 	maxConnections = 8192
 	maxRequests    = 8192
 	// maxTunnels applies to a relay, and includes idle connections.
-	maxTunnels = 16384
+	maxTunnels     = 16384
 	maxHeaderBytes = 64 << 10
 	// receiveWindow is how much an HTTP/2 peer may send ahead.
 	receiveWindow = 512 << 10
@@ -99,7 +99,9 @@ type fairListener struct {
 	share *fairShare[netip.Prefix]
 }
 
-func limitConnections(ln net.Listener) net.Listener { return fairListener{ln, newFairShare[netip.Prefix](maxConnections)} }
+func limitConnections(ln net.Listener) net.Listener {
+	return fairListener{ln, newFairShare[netip.Prefix](maxConnections)}
+}
 
 func (l fairListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()

@@ -37,7 +37,9 @@ func (s Service) ReadRouteLog(ctx context.Context, req *argonv1.ReadRouteLogRequ
 	type request = peerv1.ReadAccessLogRequest
 	ask := &request{RouteId: r.GetMeta().GetId(), Lines: cmp.Or(req.GetLines(), defaultLogLines)}
 	answers := resource.AskServers(ctx, s.Env, logTimeout,
-		func(ctx context.Context, _ *request) (*peerv1.ReadAccessLogResponse, error) { return s.ReadAccessLog(ctx, ask) },
+		func(ctx context.Context, _ *request) (*peerv1.ReadAccessLogResponse, error) {
+			return s.ReadAccessLog(ctx, ask)
+		},
 		func(there peer.Server, ctx context.Context, _ *request) (*peerv1.ReadAccessLogResponse, error) {
 			return there.ReadAccessLog(ctx, ask)
 		})

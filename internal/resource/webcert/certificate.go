@@ -87,7 +87,9 @@ func Names(leaf *x509.Certificate) []string {
 }
 
 // Issuer returns the name of a certificate's CA.
-func Issuer(leaf *x509.Certificate) string { return cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String()) }
+func Issuer(leaf *x509.Certificate) string {
+	return cmp.Or(leaf.Issuer.CommonName, leaf.Issuer.String())
+}
 
 // RenewAt returns the time at which a third of a certificate's lifetime remains.
 func RenewAt(leaf *x509.Certificate) time.Time {

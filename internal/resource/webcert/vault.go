@@ -26,7 +26,7 @@ import (
 // The names of the internal secrets.
 const (
 	ConsoleSecret = "console-certificate"
-	accountSecret     = "acme-account-key"
+	accountSecret = "acme-account-key"
 )
 
 // Vault keeps certificates and the ACME account key in the catalog, encrypted. All

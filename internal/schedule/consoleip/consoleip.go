@@ -23,7 +23,9 @@ func Of(c *argonv1.Cluster) netip.Addr {
 }
 
 // UsesACME reports whether the console's certificate comes from an ACME CA.
-func UsesACME(set *argonv1.Settings) bool { return set.GetAcmeDirectory() != "" && set.GetConsoleName() != "" }
+func UsesACME(set *argonv1.Settings) bool {
+	return set.GetAcmeDirectory() != "" && set.GetConsoleName() != ""
+}
 
 // ChallengePort returns the TCP port for the console's HTTP-01 challenges, or 0 if it does not use ACME.
 func ChallengePort(set *argonv1.Settings) uint32 {

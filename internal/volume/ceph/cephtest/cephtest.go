@@ -106,7 +106,7 @@ func supervise(t testing.TB, node deploy.Node) func() {
 		for _, d := range daemons {
 			desired = append(desired, node.Service(d))
 		}
-		services.Set(desired)
+		services.Set("", desired)
 	}
 }
 

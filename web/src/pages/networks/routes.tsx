@@ -51,7 +51,10 @@ const createRoute = () =>
   createAction("route", {
     label: "Create route",
     command: (v) => ["route", "create", v.host || "HOST"],
-    fields: { host: { label: "Host", required: true, hint: "HOST[/PATH], such as photos.example.com" }, ...routeFields() },
+    fields: {
+      host: { label: "Host", required: true, hint: "HOST[/PATH], such as photos.example.com" },
+      ...routeFields(),
+    },
     request(v) {
       const { name, ...address } = parseAddress(v.host);
       return { name, spec: { ...address, ...routeSpec(v) } };
@@ -181,7 +184,11 @@ const domains = resourceKind("domain", {
 });
 
 const certificates = ({ spec }: Domain) =>
-  spec?.clusterCa ? "Cluster CA" : spec?.certificatePem ? "Uploaded" : spec?.dnsProvider && `ACME (${spec.dnsProvider})`;
+  spec?.clusterCa
+    ? "Cluster CA"
+    : spec?.certificatePem
+      ? "Uploaded"
+      : spec?.dnsProvider && `ACME (${spec.dnsProvider})`;
 
 export function Domains() {
   const { rows, error } = domains.useList(15_000);
