@@ -156,6 +156,6 @@ func openTunnel(ctx context.Context, conn net.Conn, r request) error {
 	case tunnelBusy:
 		return errors.New("the machine's server has too many connections")
 	default:
-		return errors.New("the machine is not running on the target server")
+		return errors.New("the workload is not running on its server, or does not listen on the port")
 	}
 }

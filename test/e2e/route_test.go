@@ -161,6 +161,7 @@ func TestRoutes(t *testing.T) {
 		c.prints("apply -f .", "")
 		c.prints("apply -f .", "nothing to change")
 		c.awaitPage(browsers[0], "https://"+siteHost+"/admin", "^403")
+		c.prints("route show "+siteHost+"/admin", "192.0.2.0/24")
 		c.prints("route set "+siteHost+" --to app/shop-a:80", "")
 		c.awaitPage(browsers[1], "https://"+siteHost+"/", "^200 .* third")
 	})

@@ -100,8 +100,7 @@ func routeOf(st *catalog.State, r *catalogv1.Route) proxy.Route {
 	spec := r.GetSpec()
 	route := proxy.Route{
 		ID: r.GetMeta().GetId(), PathPrefix: strings.ToLower(spec.GetPathPrefix()),
-		Hold: st.Apps.Get(spec.GetApp()).GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING ||
-			record.ToRun(st.Machines.Get(spec.GetMachine())),
+		Hold: wantsInstances(st.Apps.Get(spec.GetApp())) || record.ToRun(st.Machines.Get(spec.GetMachine())),
 	}
 	for _, text := range spec.GetAllowedSources() {
 		source, _ := netip.ParsePrefix(text) // An invalid prefix contains no address.
@@ -115,4 +114,8 @@ func routeOf(st *catalog.State, r *catalogv1.Route) proxy.Route {
 		}
 	}
 	return route
+}
+
+func wantsInstances(app *catalogv1.App) bool {
+	return app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING && (app.GetSpec().GetInstances() > 0 || app.GetSpec().GetEverywhere())
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/proxy"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 )
@@ -77,6 +78,10 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	})
 	s.Add(Spoofing{ServerID: "S", State: router.Relink, Read: func() (map[string]uint64, error) {
 		return map[string]uint64{layout.TapName("R", mac): 6}, nil
+	}})
+	st.Routes.Put("W", &catalogv1.Route{Meta: &argonv1.Meta{Name: "www"}})
+	s.Add(Routes{State: state, Read: func(context.Context) (map[string]proxy.Stats, error) {
+		return map[string]proxy.Stats{"W": {Bytes: 1}, "removed": {}}, nil
 	}})
 	t.Cleanup(s.RegisterLeader(backupState, func() int { return 4 }, func() map[string]int { return map[string]int{"data": 2} }))
 	return s, served, st

@@ -33,11 +33,25 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon route logs photos.example.com`,
 		createCommand(routes),
 		routes.List(&cobra.Command{Short: "List routes", Example: "  argon route ls"}),
-		routes.Show(&cobra.Command{Short: "Show a route and its certificate", Example: "  argon route show photos.example.com"}),
-		setCommand(routes),
-		logsCommand(sess),
-		routes.Remove(&cobra.Command{Short: "Remove routes", Example: "  argon route rm photos.example.com"}),
+		byAddress(routes.Show(&cobra.Command{Short: "Show a route and its certificate", Example: "  argon route show photos.example.com"})),
+		byAddress(setCommand(routes)),
+		byAddress(logsCommand(sess)),
+		byAddress(routes.Remove(&cobra.Command{Short: "Remove routes", Example: "  argon route rm photos.example.com"})),
 	)
+}
+
+// byAddress lets a command take HOST/PATH for the name that "create" derives from it.
+func byAddress(cmd *cobra.Command) *cobra.Command {
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		for i, arg := range args {
+			if strings.ContainsAny(arg, "/*") {
+				args[i], _, _ = record.ParseRoute(arg)
+			}
+		}
+		return run(cmd, args)
+	}
+	return cmd
 }
 
 func createCommand(routes crud.Commands[route]) *cobra.Command {

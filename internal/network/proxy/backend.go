@@ -30,7 +30,11 @@ const (
 	// removalGrace is how long a request may continue after its backend has left the table.
 	removalGrace       = 10 * time.Second
 	maxIdleConnections = 128
-	backendIdleTimeout = 30 * time.Second
+	// backendIdleTimeout is shorter than that of common servers, such as Gunicorn's two seconds. A POST fails if the backend
+	// closes the connection just as it is reused.
+	backendIdleTimeout = 1500 * time.Millisecond
+	// continueTimeout is how long a backend may take to accept or refuse a body that the client has announced.
+	continueTimeout = time.Second
 )
 
 var (
@@ -64,7 +68,7 @@ func newBackend(config Backend, dial dialFunc) *backend {
 			return conn, nil
 		},
 		MaxIdleConnsPerHost: maxIdleConnections, IdleConnTimeout: backendIdleTimeout,
-		MaxResponseHeaderBytes: maxHeaderBytes, DisableCompression: true,
+		MaxResponseHeaderBytes: maxHeaderBytes, ExpectContinueTimeout: continueTimeout, DisableCompression: true,
 	}
 	b.http2 = b.http1.Clone()
 	b.http2.Protocols = &http.Protocols{}

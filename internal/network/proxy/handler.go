@@ -21,6 +21,11 @@ const ChallengePath = "/.well-known/acme-challenge/"
 // statusClientLeft is logged if the client left before the response, as nginx does.
 const statusClientLeft = 499
 
+// maxBufferTime limits how long a part of a response waits for the rest.
+const maxBufferTime = 100 * time.Millisecond
+
+var errCutOff = errors.New("the response was cut off")
+
 // validToken matches the base64url alphabet (RFC 8555, section 8.3).
 var validToken = regexp.MustCompile(`^[A-Za-z0-9_-]{1,256}$`)
 
@@ -64,9 +69,11 @@ type exchange struct {
 	// unwatch ends the wait for the removal of the backend that has responded. It may be nil.
 	unwatch func() bool
 
-	status int
-	bytes  uint64
-	err    error
+	// forwarding stays set if ReverseProxy panics to abort the response.
+	forwarding bool
+	status     int
+	bytes      uint64
+	err        error
 }
 
 type exchangeKey struct{}
@@ -108,8 +115,7 @@ func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 // serveRoute holds a slot until the client has accepted the whole body. An HTTP/2 client can withhold that forever, so the
 // proxy's own responses have no body.
 func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) {
-	began := time.Now()
-	defer func() { p.finish(x, r, began) }() // ReverseProxy panics to abort a response.
+	defer p.finish(x, r, time.Now())
 	if allowed := x.route.AllowedSources; len(allowed) > 0 && !containsAddress(allowed, x.client) {
 		x.status = http.StatusForbidden
 		w.WriteHeader(x.status)
@@ -126,7 +132,10 @@ func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) 
 		forwarded.Body = watchedBody{r.Body, x}
 		_ = http.NewResponseController(w).EnableFullDuplex() // Otherwise an early response would discard a part of the body.
 	}
-	if p.forwarder.ServeHTTP(response, forwarded); r.ProtoMajor == 2 && x.bytes > 0 {
+	x.forwarding = true
+	p.forwarder.ServeHTTP(response, forwarded)
+	x.forwarding = false
+	if r.ProtoMajor == 2 && x.bytes > 0 {
 		_ = response.FlushError() // The client may have left.
 	}
 }
@@ -139,6 +148,9 @@ func (p *Proxy) finish(x *exchange, r *http.Request, began time.Time) {
 		Time: began, Client: x.client.String(), Method: r.Method, Host: r.Host, Path: r.URL.EscapedPath(), UserAgent: r.UserAgent(),
 		Status: x.status, Bytes: x.bytes, Duration: time.Since(began),
 	}
+	if x.forwarding {
+		x.err = errCutOff
+	}
 	if x.err != nil {
 		e.Error = x.err.Error()
 	}
@@ -148,7 +160,8 @@ func (p *Proxy) finish(x *exchange, r *http.Request, began time.Time) {
 
 func (p *Proxy) newForwarder() *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
-		Rewrite: rewrite, Transport: balancer{&p.table}, BufferPool: &bufferPool{}, ErrorLog: p.quietLog(),
+		Rewrite: rewrite, Transport: balancer{&p.table}, BufferPool: &bufferPool{}, FlushInterval: maxBufferTime,
+		ErrorLog: p.quietLog(),
 		ModifyResponse: func(res *http.Response) error {
 			exchangeOf(res.Request.Context()).status = res.StatusCode
 			return nil
@@ -171,9 +184,13 @@ func (p *Proxy) newForwarder() *httputil.ReverseProxy {
 	}
 }
 
+var notInPath = regexp.MustCompile(`[^A-Za-z0-9._~!$&'()*+,;=:@\[\]%/-]`)
+
 // rewrite prepares a request for a backend. It keeps the host, the path and the query.
 func rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme, r.Out.URL.Host, r.Out.URL.RawQuery = "http", "backend", r.In.URL.RawQuery
+	// After any character that is not allowed in a path, package url would discard the client's escapes.
+	r.Out.URL.RawPath = notInPath.ReplaceAllStringFunc(r.In.URL.RawPath, url.PathEscape)
 	header := r.Out.Header
 	for name := range header {
 		if claimsOrigin(name) {
@@ -217,6 +234,14 @@ type watchedResponse struct {
 	http.ResponseWriter
 
 	x *exchange
+}
+
+// WriteHeader keeps the server from guessing a content type, which could turn an uploaded file into a page.
+func (w watchedResponse) WriteHeader(status int) {
+	if header := w.Header(); header["Content-Type"] == nil {
+		header["Content-Type"] = nil
+	}
+	w.ResponseWriter.WriteHeader(status)
 }
 
 func (w watchedResponse) Write(p []byte) (int, error) {

@@ -148,7 +148,7 @@ func serve(ctx context.Context, s *http.Server, ln net.Listener) {
 
 func (p *Proxy) publicTLS() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1", acmez.ACMETLS1Protocol},
+		MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1", "http/1.0", acmez.ACMETLS1Protocol},
 		// A nil certificate makes the handshake fail with the alert unrecognized_name.
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			switch s := p.table.Load().site(hello.ServerName); {

@@ -167,6 +167,7 @@ func says(text string) http.HandlerFunc {
 func TestForwarding(t *testing.T) {
 	w := newWorld(t)
 	w.route(Route{Backends: []Backend{w.backend(func(out http.ResponseWriter, r *http.Request) {
+		out.Header()["Content-Type"] = nil
 		r.Header.Del("Accept-Encoding")
 		r.Header.Del("User-Agent")
 		fmt.Fprint(out, r.Host, r.RequestURI, " ", r.Header)
@@ -183,11 +184,14 @@ func TestForwarding(t *testing.T) {
 	w.client.CloseIdleConnections()
 	conn := must(tls.Dial("tcp", w.front.HTTPS.Addr().String(), w.clientTLS()))
 	defer conn.Close()
-	fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: www.example.com\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
+	fmt.Fprint(conn, "GET /a|%2F# HTTP/1.1\r\nHost: www.example.com\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n")
 	res := must(http.ReadResponse(bufio.NewReader(conn), nil))
 	defer res.Body.Close()
-	if got := string(must(io.ReadAll(res.Body))); got != "www.example.com/"+forwarded {
-		t.Errorf("the backend got the upgrade to HTTP/2: %s", got)
+	if got := string(must(io.ReadAll(res.Body))); got != "www.example.com/a%7C%2F%23"+forwarded {
+		t.Errorf("the backend got another path, or the upgrade to HTTP/2: %s", got)
+	}
+	if types := res.Header["Content-Type"]; types != nil {
+		t.Errorf("the response has gained the content type %q", types)
 	}
 
 	fmt.Fprint(conn, "GET x:http://www.example.com/admin HTTP/1.1\r\nHost: www.example.com\r\n\r\n")
@@ -308,6 +312,19 @@ func TestFullDuplex(t *testing.T) {
 	fmt.Fprint(conn, "1\r\nb\r\n0\r\n\r\n")
 	if got := string(must(io.ReadAll(res.Body))); got != "ab" {
 		t.Errorf("the backend got %q", got)
+	}
+}
+
+func TestRefusedUpload(t *testing.T) {
+	w := newWorld(t)
+	w.route(Route{Backends: []Backend{w.backend(func(out http.ResponseWriter, _ *http.Request) {
+		out.WriteHeader(http.StatusRequestEntityTooLarge)
+	})}})
+	conn := must(tls.Dial("tcp", w.front.HTTPS.Addr().String(), w.clientTLS()))
+	defer conn.Close()
+	fmt.Fprint(conn, "PUT / HTTP/1.1\r\nHost: www.example.com\r\nExpect: 100-continue\r\nContent-Length: 99999999\r\n\r\n")
+	if line := must(bufio.NewReader(conn).ReadString('\n')); !strings.Contains(line, "413") {
+		t.Errorf("got %s, want the backend's refusal", line)
 	}
 }
 

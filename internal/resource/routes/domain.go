@@ -120,7 +120,7 @@ func showDomain(st *catalog.State, caller authz.Rights, d *catalogv1.Domain, out
 	slices.Sort(out.Status.Routes)
 	schema.SetConditions(out, domainProblem(st, d.GetSpec()), "")
 	if tenant {
-		out.Spec, out.Meta.LastChange = &argonv1.DomainSpec{}, nil
+		out.Spec, out.Meta.LastChange = &argonv1.DomainSpec{Projects: []string{record.ProjectName(st.Project())}}, nil
 	}
 	return true
 }

@@ -75,11 +75,14 @@ func normalize(_ context.Context, _ *catalog.State, r *catalogv1.Route) error {
 func validate(r *catalogv1.Route) error {
 	s := r.GetSpec()
 	if !record.IsDNSName(strings.TrimPrefix(s.GetHost(), "*.")) {
-		return fmt.Errorf("invalid host %q (want a lowercase DNS name outside argon.internal, such as photos.example.com)", s.GetHost())
+		return fmt.Errorf("invalid host %q (want a lowercase DNS name outside argon.internal, in Punycode if necessary)", s.GetHost())
 	}
 	for _, text := range s.GetAllowedSources() {
-		if p, err := netip.ParsePrefix(text); err != nil || p != p.Masked() || p.Addr().Is4In6() {
+		switch p, err := netip.ParsePrefix(text); {
+		case err != nil || p.Addr().Is4In6():
 			return fmt.Errorf("invalid allowed source %q (want an IP address, or a subnet such as 192.0.2.0/24)", text)
+		case p != p.Masked():
+			return fmt.Errorf("invalid allowed source %q (want %s or %s)", text, p.Addr(), p.Masked())
 		}
 	}
 	return nil
@@ -103,6 +106,12 @@ func plan(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error 
 	}
 	if err := cmp.Or(checkUnique(st, r), checkPorts(st)); err != nil {
 		return resource.Errorf(resource.ReasonInUse, "%s: %w", is, err)
+	}
+	for other := range st.RoutesOfHost(r.GetSpec().GetHost()) {
+		above := strings.HasPrefix(r.GetSpec().GetPathPrefix(), other.GetSpec().GetPathPrefix()+"/")
+		if above && len(other.GetSpec().GetAllowedSources()) > 0 && len(r.GetSpec().GetAllowedSources()) == 0 {
+			w.Warnf("%s accepts all clients: the allowed sources of route %s do not apply to it", is, other.GetMeta().GetName())
+		}
 	}
 	return nil
 }
