@@ -145,10 +145,10 @@ func (p *Proxy) retire(ctx context.Context) <-chan time.Time {
 	}
 	p.certificates, p.written = nil, ""
 	err := p.setServices(ctx)
-	if err == nil {
+	if err == nil || errors.Is(err, supervisor.ErrUnsupported) {
 		err = errors.Join(os.RemoveAll(p.o.LogDir), os.RemoveAll(p.o.RunDir))
 	}
-	if err == nil || errors.Is(err, supervisor.ErrUnsupported) {
+	if err == nil {
 		return nil
 	}
 	p.o.Log.Warn("failed to stop the proxy; retrying", "err", err)

@@ -38,7 +38,7 @@ func (p KeyPair) Parse() (*tls.Certificate, error) {
 }
 
 // Delegate returns a new key with which a helper process proves that it acts for this server. Its certificate is signed
-// with the server's key, as in RFC 3820. A server is no CA, so only VerifyDelegate accepts that certificate.
+// with the server's key, as in RFC 3820. A server is not a CA, so only VerifyDelegate accepts that certificate.
 func (p *Bundle) Delegate() (KeyPair, error) {
 	key, err := newKey()
 	if err != nil {

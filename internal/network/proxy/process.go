@@ -42,7 +42,7 @@ func (o Options) Args() []string {
 	return []string{Subcommand, string(encoded)}
 }
 
-// Main runs a proxy until ctx is done. It must start as root, and gives up that user before it accepts a connection.
+// Main runs a proxy until ctx is done. It must start as root, and drops its privileges before it accepts a connection.
 // options is an Options in JSON form.
 func Main(ctx context.Context, options string, logger *slog.Logger) error {
 	var o Options

@@ -55,7 +55,7 @@ type routeState struct {
 	stats        statsRecorder
 }
 
-// newTable prepares a Config. It takes what is unchanged from the old table, and creates other backends with dial.
+// newTable prepares a Config. It reuses the unchanged parts of the old table, and creates new backends with dial.
 func newTable(c Config, old *table, dial dialFunc) (t *table, err error) {
 	t = &table{
 		Config: c, local: map[network.Target]string{}, sites: map[string]*site{}, routes: map[string]*route{},
