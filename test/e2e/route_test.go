@@ -271,7 +271,7 @@ func TestRouteCertificates(t *testing.T) {
 	zone := c.startZone()
 	https := writeCertificate(t, clientAddress)
 	p := startPebble(c.Cluster, clientAddress, https, zoneAddress)
-	c.prints("cluster set --acme-directory https://"+clientAddress+":14000/dir --acme-ca "+https.ca+" --console-name "+consoleName, "")
+	c.prints("cluster set --acme-directory https://"+clientAddress+":14000/dir --acme-ca "+https.ca, "")
 	var browsers []*http.Client
 	for _, s := range c.Servers() {
 		browsers = append(browsers, c.browser(s.Address, p.rootPEM))
@@ -294,10 +294,8 @@ func TestRouteCertificates(t *testing.T) {
 			return !leaf.Equal(old) && leaf.Equal(c.awaitPage(browsers[1], url, "^200")) && leaf.Equal(c.awaitPage(browsers[2], url, "^200"))
 		})
 	})
-	console := awaitCertificate(c.Cluster, c.S(1).Address, consoleName, p.rootPEM)
-	c.Eventually("the proxy answers the console's challenge", func() bool {
-		return !console.Equal(awaitCertificate(c.Cluster, c.S(1).Address, consoleName, p.rootPEM))
-	})
+	c.prints("cluster set --console-name "+consoleName, "")
+	awaitCertificate(c.Cluster, c.S(1).Address, consoleName, p.rootPEM) // The proxy answers the challenge.
 
 	c.refuses("route create *.lan.example.com --to app/web:80", "needs a domain with a DNS provider")
 	const domain = `{kind: domain, name: lan.example.com, spec: {dnsProvider: rfc2136, dnsResolvers: ["%s"],

@@ -35,7 +35,8 @@ type request struct {
 	// domainID is empty if the host has no domain.
 	domainID         string
 	domainGeneration int64
-	// challengeAt is the console's IP and challenge port.
+	// challengeAt has the console's IP and challenge port, and whether the proxies answer there. The port is briefly closed
+	// when they take it over.
 	challengeAt string
 }
 
@@ -50,7 +51,7 @@ func requestsOf(st *catalog.State) map[string]request {
 	}
 	if set := st.Cluster.GetSettings(); consoleip.UsesACME(set) {
 		r := acmeRequest(st, webcert.ConsoleSecret, set.GetConsoleName())
-		r.challengeAt = fmt.Sprint(set.GetConsoleIp(), " ", consoleip.ChallengePort(set))
+		r.challengeAt = fmt.Sprint(set.GetConsoleIp(), " ", consoleip.ChallengePort(set), st.Routes.Len() > 0)
 		all[r.secret] = r
 	}
 	return all
