@@ -6,14 +6,14 @@ import (
 	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func toHost(host string) string { return "host/" + host }
+func toTarget(id string) string { return "target/" + id }
 
 func routeLinks(r *catalogv1.Route) []string {
-	return []string{nameLink(r.GetMeta()), anyRoute, toHost(r.GetSpec().GetHost())}
+	return []string{nameLink(r.GetMeta()), anyRoute, toHost(r.GetSpec().GetHost()), toTarget(record.RouteTarget(r))}
 }
 
 func domainLinks(d *catalogv1.Domain) []string { return append(nameLinks(d), anyRoute) }
@@ -69,12 +69,13 @@ func (c serverScope) allRoutes() {
 	}
 	for id, r := range c.st.Routes.All() {
 		c.add(KindRoute, id)
+		c.add(KindMachine, r.GetSpec().GetMachine())
 		if appID := r.GetSpec().GetApp(); appID != "" {
 			c.add(KindApp, appID)
 			c.links[toApp(appID)] = struct{}{}
-		}
-		for _, m := range c.st.RouteBackends(r) {
-			c.add(KindMachine, m.GetMeta().GetId())
+			for m := range c.st.InstancesOf(appID) {
+				c.add(KindMachine, m.GetMeta().GetId())
+			}
 		}
 		secret := record.RouteCertificateSecret(r.GetSpec().GetHost())
 		c.links[toName(record.InternalProject, secret)] = struct{}{}
@@ -88,9 +89,8 @@ func (c serverScope) routesTo(m *catalogv1.Machine) {
 	if of := m.GetInstanceOf(); of != nil {
 		target = of.GetAppId()
 	}
-	link := toReferenced("", schema.Reference{Name: target, ByID: true})
-	c.links[link] = struct{}{}
-	for r := range c.st.Routes.Linked(link) {
+	c.links[toTarget(target)] = struct{}{}
+	for r := range c.st.Routes.Linked(toTarget(target)) {
 		c.add(KindRoute, r.GetMeta().GetId())
 	}
 }

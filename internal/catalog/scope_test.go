@@ -42,6 +42,15 @@ func refsOf(st *State) map[Ref]proto.Message {
 	for id, r := range st.Firewall.All() {
 		refs[Ref{KindFirewallRule, id}] = r
 	}
+	for id, r := range st.Routes.All() {
+		refs[Ref{KindRoute, id}] = r
+	}
+	for id, r := range st.Domains.All() {
+		refs[Ref{KindDomain, id}] = r
+	}
+	for id, r := range st.Secrets.All() {
+		refs[Ref{KindSecret, id}] = r
+	}
 	for id, r := range st.VolumeStatus.All() {
 		refs[Ref{KindVolumeStatus, id}] = r
 	}
@@ -405,6 +414,24 @@ func TestRouteScope(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("server %s gets the route, the instance and the key: %v, want %v", server, got, want)
+		}
+	}
+}
+
+func TestScopeFollowsRouteTargets(t *testing.T) {
+	st := NewState()
+	for id, server := range map[string]string{"here": "relay", "there": "other"} {
+		st.Machines.Put(id, &catalogv1.Machine{Meta: &argonv1.Meta{Id: id}, Assignment: &catalogv1.Assignment{ServerId: server}})
+	}
+	p, kept := &followerState{serverID: "relay", roster: &roster{}}, NewState()
+	updates, err := p.advance(st, Changes{All: true}, nil)
+	kept = applyUpdates(t, kept, updates, err)
+	for _, target := range []string{"here", "there", "here"} {
+		st = st.Clone()
+		st.Routes.Put("r", &catalogv1.Route{Meta: &argonv1.Meta{Id: "r"}, Spec: &argonv1.RouteSpec{Machine: target}})
+		updates, err := p.advance(st, Changes{Refs: map[Ref]struct{}{{KindRoute, "r"}: {}}}, nil)
+		if kept = applyUpdates(t, kept, updates, err); kept.Routes.Has("r") != (target == "here") {
+			t.Errorf("with the target %s, the server has the route: %v", target, kept.Routes.Has("r"))
 		}
 	}
 }

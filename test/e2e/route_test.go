@@ -193,6 +193,14 @@ func TestRoutes(t *testing.T) {
 	c.Eventually("the proxy stops with the last route", func() bool { return c.ProxyPID(survivor) == 0 })
 }
 
+func (c routeCluster) awaitLog(s *devcluster.Server, text string) {
+	c.T.Helper()
+	c.Eventually(s.Name+" logs "+text, func() bool {
+		log, _ := os.ReadFile(s.LogPath())
+		return strings.Contains(string(log), text)
+	})
+}
+
 func (c routeCluster) serverOfInstance() string {
 	app, err := c.View(c.S(1), "web")
 	must(c.T, err)
@@ -220,6 +228,7 @@ func TestRouteFaults(t *testing.T) {
 		return err
 	}))
 	c.prints("server set s4 --roles compute,store", "")
+	c.awaitLog(c.S(4), "following the catalog from another server")
 	c.prints("server set s4 --label far=yes", "")
 	c.prints("app run far --image web --on-label far=yes -- far", "")
 	c.prints("route create "+siteHost+" --to app/far:80", "ready")
@@ -255,10 +264,7 @@ func TestRouteFaults(t *testing.T) {
 	c.withoutFailures("loss of quorum", http.MethodPost, browser, func() {
 		must(t, second.Kill(ctx))
 		must(t, last.Kill(ctx, devcluster.Daemon))
-		c.Eventually("the new daemon lacks quorum", func() bool {
-			log, _ := os.ReadFile(last.LogPath())
-			return strings.Contains(string(log), "from the last known state")
-		})
+		c.awaitLog(last, "from the last known state")
 		c.ArgonFails(last, "route", "rm", siteHost)
 	})
 	must(t, syscall.Kill(c.proxyPID(last), syscall.SIGKILL))

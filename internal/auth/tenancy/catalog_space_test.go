@@ -17,7 +17,7 @@ func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
 		&catalogv1.Machine{Meta: meta, Spec: &argonv1.MachineSpec{CloudInit: &argonv1.CloudInit{ContentId: "c"}}},
 		&catalogv1.App{Meta: meta}, &catalogv1.Volume{Meta: meta}, &catalogv1.Checkpoint{Meta: meta},
 		&catalogv1.Image{Meta: meta}, &catalogv1.Secret{Meta: meta}, &catalogv1.Network{Meta: meta},
-		&catalogv1.FloatingIP{Meta: meta}, &catalogv1.FirewallRule{Meta: meta},
+		&catalogv1.FloatingIP{Meta: meta}, &catalogv1.FirewallRule{Meta: meta}, &catalogv1.Route{Meta: meta},
 	} {
 		st, writes := new(catalog.Txn).Create(r).Preview(catalog.NewState())
 		sizes[writes[0].Kind] = DefinitionBytes(st)
