@@ -143,6 +143,8 @@ func (p *State) imageOf(s Step) *argonv1.StepImage {
 	case *argonv1.Machine:
 		switch of := as.GetSpec().GetContainer(); {
 		case len(s.changes) > 0: // the disk already exists
+		case of.GetSystem():
+			source, format = cmp.Or(of.GetImageId(), as.GetSpec().GetImage()), string(image.RootDisk)
 		case of != nil:
 			source, format = cmp.Or(of.GetImageId(), as.GetSpec().GetImage()), string(image.AppDisk)
 		default:

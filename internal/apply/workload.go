@@ -26,7 +26,7 @@ func checkCreation(d *Document) error {
 	switch {
 	case r.GetApp() != nil && app.GetImageId() == "" && !app.GetBus():
 		return errors.New("spec.template.container.imageId is required")
-	case m.GetContainer() != nil && m.GetContainer().GetImageId()+m.GetImage() == "":
+	case m.GetContainer() != nil && m.GetContainer().GetImageId()+m.GetImage() == "" && len(m.GetVolumeIds()) == 0:
 		return errors.New("spec.container.imageId is required")
 	}
 	return nil

@@ -86,7 +86,7 @@ func (p *Planner) migrationTarget(m *catalogv1.Machine) (serverID string, err er
 	failed := workload.FailedDrainMigration(p.st.Servers.Get(m.GetAssignment().GetServerId()), m.GetAssignment())
 	switch {
 	case record.IsContainer(m):
-		return "", errors.New("it is an app instance, which cannot be live-migrated")
+		return "", errors.New("it is a container, which cannot be live-migrated")
 	case !workload.CanSend(m):
 		return "", errors.New("it is not running")
 	case !hardware.Migratable(m.GetSpec()):

@@ -45,7 +45,7 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 		return nil, nil, err
 	}
 	return containerdriver.New(containerdriver.Options{
-		Runner: s.runner, Engine: engine, ServerMounts: m.mounts, Log: s.Log,
+		Runner: s.runner, Engine: engine, Dir: s.paths.machine, ServerMounts: m.mounts, Log: s.Log,
 		OpenHostNetwork: s.openHostNetwork,
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return m.appImages.Unpacked(ctx, m.images, id)

@@ -117,6 +117,8 @@ type Container struct {
 	// StopSignal asks the container to exit.
 	StopSignal string
 	Options    runopts.Options
+	// OwnNetworkConfig leaves the NICs, the resolver and the host name of a system container to its distribution.
+	OwnNetworkConfig bool
 	// Health is the health check, or nil for none.
 	Health *Health
 	// Mounts lists the mount points of the disks, in the same order as the disks.
@@ -311,6 +313,8 @@ const (
 	// ByPanic and ByWatchdog are reasons for the state Crashed. They require Model.Watchdog.
 	ByPanic    PauseReason = "kernel panic"
 	ByWatchdog PauseReason = "watchdog expired"
+	// ByReboot is a reason for the state ShutDown. The guest cannot restart itself, and has asked to be started again.
+	ByReboot PauseReason = "reboot"
 )
 
 // Status is the current state of a guest.

@@ -26,6 +26,13 @@ const App Format = "app"
 // input that the App format accepts.
 const AppDisk Format = "app-disk"
 
+// RootDisk is the format of a system container's root file system: ext4 without a partition table. It is built like an
+// AppDisk. Its blocks never come from a user, so servers may mount it.
+const RootDisk Format = "root-disk"
+
+// IsBuilt reports whether images of this format are made from any input that the App format accepts.
+func (f Format) IsBuilt() bool { return f == App || f == AppDisk || f == RootDisk }
+
 // RegistryScheme is the URL prefix of an image in a registry, as in oci://nginx:1.27.
 const RegistryScheme = "oci://"
 
@@ -52,16 +59,18 @@ type Apps interface {
 	Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) (AppInfo, error)
 	// Pull is like Pack for a registry reference such as nginx:1.27.
 	Pull(ctx context.Context, reference string, login Login, wanted []argonv1.Architecture, w io.Writer) (AppInfo, error)
-	// Disk builds a bootable disk from an archive. The disk file must be empty.
-	Disk(ctx context.Context, archive string, disk *os.File) error
+	// Disk builds an AppDisk or a RootDisk from an archive. The disk file must be empty.
+	Disk(ctx context.Context, format Format, archive string, disk *os.File) error
+	// RestoreRoot builds a RootDisk from a tar stream, and describes the files that it could not restore.
+	RestoreRoot(ctx context.Context, tar io.Reader, from Root, disk *os.File) (notes []string, _ error)
 }
 
-// importApp implements Import for the App and AppDisk formats.
+// importApp implements Import for the formats for which IsBuilt is true.
 func (s *Store) importApp(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
 	if r.Format == AppDisk && host.Architecture() != record.X86 {
 		return nil, notImagef("only an x86-64 server can build a bootable disk from an app image")
 	}
-	if r.Format == AppDisk || len(r.Architectures) == 0 {
+	if r.Format != App || len(r.Architectures) == 0 {
 		r.Architectures = []argonv1.Architecture{host.Architecture()}
 	}
 	file, found, err := s.archive(ctx, r, progress)
@@ -69,14 +78,14 @@ func (s *Store) importApp(ctx context.Context, id string, r Request, progress fu
 		return nil, s.wrapNoSpace(err)
 	}
 	defer discard(file)
-	if r.Format == AppDisk {
+	if r.Format != App {
 		progress(Progress{Phase: "converting"})
 		archive := file
 		if file, err = s.temp(); err != nil {
 			return nil, err
 		}
 		defer discard(file)
-		if err := s.apps.Disk(ctx, archive.Name(), file); err != nil {
+		if err := s.apps.Disk(ctx, r.Format, archive.Name(), file); err != nil {
 			return nil, s.wrapNoSpace(err)
 		}
 	}

@@ -25,7 +25,11 @@ func (fakeApps) Pack(path, _ string, wanted []argonv1.Architecture, w io.Writer)
 	return AppInfo{Architectures: wanted}, err
 }
 
-func (a fakeApps) Disk(_ context.Context, archive string, disk *os.File) error {
+func (a fakeApps) RestoreRoot(context.Context, io.Reader, Root, *os.File) ([]string, error) {
+	return nil, a.err
+}
+
+func (a fakeApps) Disk(_ context.Context, _ Format, archive string, disk *os.File) error {
 	data, err := os.ReadFile(archive)
 	if err == nil {
 		_, err = disk.Write(append([]byte("disk of "), data...))

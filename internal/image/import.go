@@ -58,7 +58,7 @@ type Staged struct {
 	Size int64
 	// SHA256 is the hex digest of the raw image.
 	SHA256 string
-	// App is set for the App and AppDisk formats.
+	// App is set if Format.IsBuilt is true.
 	App AppInfo
 	// Architectures lists the architectures that the image is known to run on.
 	Architectures []argonv1.Architecture
@@ -85,7 +85,7 @@ func (g *Staged) Discard() error {
 // Done or Discard. On error nothing is left behind. Errors include ErrNotImage, ErrChecksum,
 // ErrNoSpace and any error from reading Data. progress is called on the calling goroutine.
 func (s *Store) Import(ctx context.Context, id string, r Request, progress func(Progress)) (*Staged, error) {
-	if r.Format == App || r.Format == AppDisk {
+	if r.Format.IsBuilt() {
 		return s.importApp(ctx, id, r, progress)
 	}
 	if r.Format.IsBootFile() {

@@ -152,6 +152,7 @@ type ImageStore interface {
 	Send(ctx context.Context, id string, send func(off int64, data []byte) error) error
 	Open(id string) (*os.File, error)
 	Receive(ctx context.Context, r image.Request, progress func(image.Progress)) (*image.Received, error)
+	ReceiveRoot(ctx context.Context, r image.Request, root image.Root, progress func(image.Progress)) (*image.Received, error)
 	Registries() image.Registries
 	Spool() (*image.Spool, error)
 	QCOW2(ctx context.Context, size int64, fill func(*os.File) error, progress func(image.Progress)) (*os.File, error)

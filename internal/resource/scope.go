@@ -195,7 +195,7 @@ func CountWorkloads(res *argonv1.StatusResponse, st *catalog.State, workloads it
 			continue
 		}
 		total, running := &res.MachinesTotal, &res.MachinesRunning
-		if record.IsContainer(m) {
+		if record.IsInstance(m) {
 			total, running = &res.InstancesTotal, &res.InstancesRunning
 		}
 		*total++

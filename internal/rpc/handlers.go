@@ -140,6 +140,12 @@ func (h machineHandler) Console(
 	return bidiStream(ctx, stream, h.Service.Console)
 }
 
+func (h machineHandler) ExecInMachine(
+	ctx context.Context, stream *connect.BidiStream[argonv1.ExecInAppRequest, argonv1.ExecInAppResponse],
+) error {
+	return bidiStream(ctx, stream, h.Service.ExecInMachine)
+}
+
 func (h machineHandler) Display(
 	ctx context.Context, stream *connect.BidiStream[argonv1.DisplayRequest, argonv1.DisplayResponse],
 ) error {

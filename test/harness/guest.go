@@ -107,6 +107,12 @@ func PostgresImage(t testing.TB) string {
 	return build(t, "postgres.sh", "postgres.tar")
 }
 
+// SystemContainerImage builds a root file system archive of Debian 13 with systemd, sshd and PostgreSQL.
+func SystemContainerImage(t testing.TB) string {
+	t.Helper()
+	return build(t, "system-container.sh", "system-container.tar")
+}
+
 // Kernel unpacks a kernel for machines that boot app images, if necessary. It returns a directory
 // that is laid out like a server's root file system.
 func Kernel(t testing.TB) string {

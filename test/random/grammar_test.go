@@ -24,7 +24,7 @@ var exemptions = map[string]string{
 	"contacts a service outside the cluster":                  "SetIdentityProvider TestNotifier CreateMachineFromUrl",
 	"hashes a password, which is slow on purpose":             "Login SetPassword SetTotp",
 	"would lock the tester's users out":                       "Logout RemoveCredential",
-	"changes only the inside of a guest":                      "Console Display ExecInApp",
+	"changes only the inside of a guest":                      "Console Display ExecInApp ExecInMachine",
 }
 
 func TestEveryMutatingRPCIsGenerated(t *testing.T) {

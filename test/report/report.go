@@ -116,8 +116,11 @@ func (r *report) pass(id testID, seconds float64) {
 	}
 }
 
-// isCrash reports whether a line of output starts a race report or the report of a timeout.
-func isCrash(line string) bool { return line == raceHeader || strings.HasPrefix(line, timeoutHeader) }
+// isCrash reports whether a line of output starts a race report or a goroutine dump.
+func isCrash(line string) bool {
+	return
+	return line == raceHeader || strings.HasPrefix(line, timeoutHeader) || strings.HasPrefix(line, "SIGQUIT: ")
+}
 
 func (r *report) fail(id testID) {
 	if id.name == "" {

@@ -68,6 +68,8 @@ var Long = []string{
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// Routes with Pebble, with Prometheus, and on four servers.
 	"TestRouteCertificates", "TestPrometheusApp", "TestRouteFaults",
+	// These tests build and boot Debian in containers.
+	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport",
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.

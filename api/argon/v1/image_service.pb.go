@@ -408,7 +408,8 @@ type ImportImageRequest_Header struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "qcow2", "raw", "vmdk", "vdi", "vhdx" or "ova"; "app" for a container image; "app-disk" for a
-	// bootable disk built from a container image; or "kernel" or "initrd" for direct kernel boot.
+	// bootable disk built from a container image; "root-disk" for a system container's root file system, built from
+	// the same; or "kernel" or "initrd" for direct kernel boot.
 	// If empty, the format is detected.
 	Format string `protobuf:"bytes,2,opt,name=format,proto3" json:"format,omitempty"`
 	// The SHA-256 of the source file, in hex. If empty, it is not checked.

@@ -1273,7 +1273,7 @@ func (MachineState) EnumDescriptor() ([]byte, []int) {
 	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
-// Machine is a virtual machine. An instance of an app can be read as a machine, but is not listed.
+// Machine is a virtual machine or a system container. An instance of an app can be read as a machine, but is not listed.
 type Machine struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Meta          *Meta                  `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
@@ -1993,7 +1993,7 @@ type MachineSpec struct {
 	StopTimeout *durationpb.Duration `protobuf:"bytes,13,opt,name=stop_timeout,json=stopTimeout,proto3" json:"stop_timeout,omitempty"`
 	// The process that runs in an app instance, or in a machine whose disk was built from a container
 	// image. Such a machine supports only the command, arguments, environment, user, working directory,
-	// secrets and mounts.
+	// secrets and mounts. For a system container, see Container.system.
 	Container *Container `protobuf:"bytes,14,opt,name=container,proto3" json:"container,omitempty"`
 	// Whether automatic rebalancing may move the machine.
 	Rebalance RebalancePolicy `protobuf:"varint,15,opt,name=rebalance,proto3,enum=argon.v1.RebalancePolicy" json:"rebalance,omitempty"`
@@ -3023,9 +3023,16 @@ type Container struct {
 	HostNetwork bool `protobuf:"varint,78,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	// Let the instances connect to the API and the metrics of every server, through an HTTP proxy at 127.0.0.1:17440. They
 	// still need a token or a client certificate.
-	ApiAccess     bool `protobuf:"varint,79,opt,name=api_access,json=apiAccess,proto3" json:"api_access,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ApiAccess bool `protobuf:"varint,79,opt,name=api_access,json=apiAccess,proto3" json:"api_access,omitempty"`
+	// For machines only: the machine is a system container. It runs a whole distribution on its server's kernel, and its
+	// first volume is its root file system. The command is its init, which defaults to /sbin/init. It supports only the
+	// command, environment, mounts, pids_limit and own_network_config. It needs HOST_ACCESS_CAPABILITIES.
+	System bool `protobuf:"varint,80,opt,name=system,proto3" json:"system,omitempty"`
+	// For a system container: the distribution configures its NICs, resolver and host name, as in a virtual machine.
+	// By default, Argon does so at each start.
+	OwnNetworkConfig bool `protobuf:"varint,81,opt,name=own_network_config,json=ownNetworkConfig,proto3" json:"own_network_config,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -3327,6 +3334,20 @@ func (x *Container) GetHostNetwork() bool {
 func (x *Container) GetApiAccess() bool {
 	if x != nil {
 		return x.ApiAccess
+	}
+	return false
+}
+
+func (x *Container) GetSystem() bool {
+	if x != nil {
+		return x.System
+	}
+	return false
+}
+
+func (x *Container) GetOwnNetworkConfig() bool {
+	if x != nil {
+		return x.OwnNetworkConfig
 	}
 	return false
 }
@@ -5512,7 +5533,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xe3\r\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xa9\x0e\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5566,7 +5587,9 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\fhost_network\x18N \x01(\bB\x04\xe0\xb5\x18\n" +
 	"R\vhostNetwork\x12#\n" +
 	"\n" +
-	"api_access\x18O \x01(\bB\x04\xe0\xb5\x18\vR\tapiAccess\x1a:\n" +
+	"api_access\x18O \x01(\bB\x04\xe0\xb5\x18\vR\tapiAccess\x12\x16\n" +
+	"\x06system\x18P \x01(\bR\x06system\x12,\n" +
+	"\x12own_network_config\x18Q \x01(\bR\x10ownNetworkConfig\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +

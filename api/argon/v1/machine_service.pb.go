@@ -39,6 +39,8 @@ const (
 	DefinitionFormat_DEFINITION_FORMAT_XL DefinitionFormat = 4
 	// The ova.xml file of an XVA export from XenServer or XCP-ng.
 	DefinitionFormat_DEFINITION_FORMAT_XVA DefinitionFormat = 5
+	// A Proxmox VE container configuration; see pct.conf(5).
+	DefinitionFormat_DEFINITION_FORMAT_PROXMOX_CONTAINER DefinitionFormat = 6
 )
 
 // Enum value maps for DefinitionFormat.
@@ -50,14 +52,16 @@ var (
 		3: "DEFINITION_FORMAT_INCUS",
 		4: "DEFINITION_FORMAT_XL",
 		5: "DEFINITION_FORMAT_XVA",
+		6: "DEFINITION_FORMAT_PROXMOX_CONTAINER",
 	}
 	DefinitionFormat_value = map[string]int32{
-		"DEFINITION_FORMAT_UNSPECIFIED": 0,
-		"DEFINITION_FORMAT_PROXMOX":     1,
-		"DEFINITION_FORMAT_LIBVIRT":     2,
-		"DEFINITION_FORMAT_INCUS":       3,
-		"DEFINITION_FORMAT_XL":          4,
-		"DEFINITION_FORMAT_XVA":         5,
+		"DEFINITION_FORMAT_UNSPECIFIED":       0,
+		"DEFINITION_FORMAT_PROXMOX":           1,
+		"DEFINITION_FORMAT_LIBVIRT":           2,
+		"DEFINITION_FORMAT_INCUS":             3,
+		"DEFINITION_FORMAT_XL":                4,
+		"DEFINITION_FORMAT_XVA":               5,
+		"DEFINITION_FORMAT_PROXMOX_CONTAINER": 6,
 	}
 )
 
@@ -2099,7 +2103,8 @@ type isImportMachineRequest_Part interface {
 }
 
 type ImportMachineRequest_Machine struct {
-	// The machine to create. It must have no image and no volumes.
+	// The machine to create. It must have no image and no volumes. A system container has one file, a tar archive, and
+	// MachineSpec.disk_bytes is the minimum size of its root volume.
 	Machine *Machine `protobuf:"bytes,1,opt,name=machine,proto3,oneof"`
 }
 
@@ -2789,7 +2794,9 @@ type ImportMachineRequest_File struct {
 	// The number of bytes that follow, or 0 if unknown.
 	SizeBytes uint64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The file name, for use in messages.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// For a system container: the directory in the archive that is the root file system. Empty means the whole archive.
+	RootDir       string `protobuf:"bytes,5,opt,name=root_dir,json=rootDir,proto3" json:"root_dir,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2848,6 +2855,13 @@ func (x *ImportMachineRequest_File) GetSizeBytes() uint64 {
 func (x *ImportMachineRequest_File) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *ImportMachineRequest_File) GetRootDir() string {
+	if x != nil {
+		return x.RootDir
 	}
 	return ""
 }
@@ -2930,7 +2944,7 @@ var File_argon_v1_machine_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a!argon/v1/checkpoint_service.proto\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"v\n" +
+	"\x1eargon/v1/machine_service.proto\x12\bargon.v1\x1a\x1aargon/v1/app_service.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x14argon/v1/error.proto\x1a\x16argon/v1/machine.proto\x1a\x19argon/v1/permission.proto\x1a\x1egoogle/protobuf/duration.proto\"v\n" +
 	"\x13StartMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12/\n" +
@@ -3043,17 +3057,18 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"+\n" +
 	"\x15QuiesceMachineRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16QuiesceMachineResponse\"\x89\x02\n" +
+	"\x16QuiesceMachineResponse\"\xa5\x02\n" +
 	"\x14ImportMachineRequest\x12-\n" +
 	"\amachine\x18\x01 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x129\n" +
 	"\x04file\x18\x02 \x01(\v2#.argon.v1.ImportMachineRequest.FileH\x00R\x04file\x12\x14\n" +
-	"\x04data\x18\x03 \x01(\fH\x00R\x04data\x1ai\n" +
+	"\x04data\x18\x03 \x01(\fH\x00R\x04data\x1a\x84\x01\n" +
 	"\x04File\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\tR\x06format\x12\x16\n" +
 	"\x06sha256\x18\x02 \x01(\tR\x06sha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x04R\tsizeBytes\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04nameB\x06\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x19\n" +
+	"\broot_dir\x18\x05 \x01(\tR\arootDirB\x06\n" +
 	"\x04part\"\xdc\x01\n" +
 	"\x15ImportMachineResponse\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x1d\n" +
@@ -3114,14 +3129,15 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\x1bListMigrationTargetsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"S\n" +
 	"\x1cListMigrationTargetsResponse\x123\n" +
-	"\atargets\x18\x01 \x03(\v2\x19.argon.v1.MigrationTargetR\atargets*\xc5\x01\n" +
+	"\atargets\x18\x01 \x03(\v2\x19.argon.v1.MigrationTargetR\atargets*\xee\x01\n" +
 	"\x10DefinitionFormat\x12!\n" +
 	"\x1dDEFINITION_FORMAT_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_PROXMOX\x10\x01\x12\x1d\n" +
 	"\x19DEFINITION_FORMAT_LIBVIRT\x10\x02\x12\x1b\n" +
 	"\x17DEFINITION_FORMAT_INCUS\x10\x03\x12\x18\n" +
 	"\x14DEFINITION_FORMAT_XL\x10\x04\x12\x19\n" +
-	"\x15DEFINITION_FORMAT_XVA\x10\x052\xa7\x14\n" +
+	"\x15DEFINITION_FORMAT_XVA\x10\x05\x12'\n" +
+	"#DEFINITION_FORMAT_PROXMOX_CONTAINER\x10\x062\x8c\x15\n" +
 	"\x0eMachineService\x12d\n" +
 	"\fStartMachine\x12\x1d.argon.v1.StartMachineRequest\x1a\x1e.argon.v1.StartMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x05\x18\x018\x01@\x02\x12a\n" +
@@ -3153,7 +3169,9 @@ const file_argon_v1_machine_service_proto_rawDesc = "" +
 	"\fCloneMachine\x12\x1d.argon.v1.CloneMachineRequest\x1a\x1e.argon.v1.CloneMachineResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x06\x18\x018\x01@\x03\x12Y\n" +
 	"\aConsole\x12\x18.argon.v1.ConsoleRequest\x1a\x19.argon.v1.ConsoleResponse\"\x15\x8a\xb5\x18\x11\n" +
-	"\amachine\x10\x04\x18\x018\x01@\x02(\x010\x01\x12j\n" +
+	"\amachine\x10\x04\x18\x018\x01@\x02(\x010\x01\x12c\n" +
+	"\rExecInMachine\x12\x1a.argon.v1.ExecInAppRequest\x1a\x1b.argon.v1.ExecInAppResponse\"\x15\x8a\xb5\x18\x11\n" +
+	"\amachine\x10\x04\x18\x018\x01@\x03(\x010\x01\x12j\n" +
 	"\x0eReadConsoleLog\x12\x1f.argon.v1.ReadConsoleLogRequest\x1a .argon.v1.ReadConsoleLogResponse\"\x15\x8a\xb5\x18\x11\n" +
 	"\amachine\x10\x02\x18\x018\x01@\x02\x12Y\n" +
 	"\aDisplay\x12\x18.argon.v1.DisplayRequest\x1a\x19.argon.v1.DisplayResponse\"\x15\x8a\xb5\x18\x11\n" +
@@ -3248,6 +3266,8 @@ var file_argon_v1_machine_service_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),                   // 56: google.protobuf.Duration
 	(*CloudInit)(nil),                             // 57: argon.v1.CloudInit
 	(*MachineSpec)(nil),                           // 58: argon.v1.MachineSpec
+	(*ExecInAppRequest)(nil),                      // 59: argon.v1.ExecInAppRequest
+	(*ExecInAppResponse)(nil),                     // 60: argon.v1.ExecInAppResponse
 }
 var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	52, // 0: argon.v1.StartMachineRequest.boot_once:type_name -> argon.v1.BootFrom
@@ -3293,41 +3313,43 @@ var file_argon_v1_machine_service_proto_depIdxs = []int32{
 	19, // 40: argon.v1.MachineService.ResumeMachine:input_type -> argon.v1.ResumeMachineRequest
 	21, // 41: argon.v1.MachineService.CloneMachine:input_type -> argon.v1.CloneMachineRequest
 	31, // 42: argon.v1.MachineService.Console:input_type -> argon.v1.ConsoleRequest
-	29, // 43: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
-	33, // 44: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
-	35, // 45: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
-	37, // 46: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
-	39, // 47: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
-	41, // 48: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
-	43, // 49: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
-	45, // 50: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
-	48, // 51: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
-	2,  // 52: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
-	4,  // 53: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
-	24, // 54: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
-	26, // 55: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
-	28, // 56: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
-	6,  // 57: argon.v1.MachineService.PauseMachine:output_type -> argon.v1.PauseMachineResponse
-	8,  // 58: argon.v1.MachineService.UnpauseMachine:output_type -> argon.v1.UnpauseMachineResponse
-	10, // 59: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
-	12, // 60: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
-	14, // 61: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
-	16, // 62: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
-	18, // 63: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
-	20, // 64: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
-	22, // 65: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
-	32, // 66: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
-	30, // 67: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
-	34, // 68: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
-	36, // 69: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
-	38, // 70: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
-	40, // 71: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
-	42, // 72: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
-	44, // 73: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
-	46, // 74: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
-	49, // 75: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
-	52, // [52:76] is the sub-list for method output_type
-	28, // [28:52] is the sub-list for method input_type
+	59, // 43: argon.v1.MachineService.ExecInMachine:input_type -> argon.v1.ExecInAppRequest
+	29, // 44: argon.v1.MachineService.ReadConsoleLog:input_type -> argon.v1.ReadConsoleLogRequest
+	33, // 45: argon.v1.MachineService.Display:input_type -> argon.v1.DisplayRequest
+	35, // 46: argon.v1.MachineService.Screenshot:input_type -> argon.v1.ScreenshotRequest
+	37, // 47: argon.v1.MachineService.QuiesceMachine:input_type -> argon.v1.QuiesceMachineRequest
+	39, // 48: argon.v1.MachineService.ImportMachine:input_type -> argon.v1.ImportMachineRequest
+	41, // 49: argon.v1.MachineService.ExportMachine:input_type -> argon.v1.ExportMachineRequest
+	43, // 50: argon.v1.MachineService.CreateMachineFromUrl:input_type -> argon.v1.CreateMachineFromUrlRequest
+	45, // 51: argon.v1.MachineService.ConvertMachineDefinition:input_type -> argon.v1.ConvertMachineDefinitionRequest
+	48, // 52: argon.v1.MachineService.ListMigrationTargets:input_type -> argon.v1.ListMigrationTargetsRequest
+	2,  // 53: argon.v1.MachineService.StartMachine:output_type -> argon.v1.StartMachineResponse
+	4,  // 54: argon.v1.MachineService.StopMachine:output_type -> argon.v1.StopMachineResponse
+	24, // 55: argon.v1.MachineService.MigrateMachine:output_type -> argon.v1.MigrateMachineResponse
+	26, // 56: argon.v1.MachineService.CancelMigration:output_type -> argon.v1.CancelMigrationResponse
+	28, // 57: argon.v1.MachineService.SetCloudInit:output_type -> argon.v1.SetCloudInitResponse
+	6,  // 58: argon.v1.MachineService.PauseMachine:output_type -> argon.v1.PauseMachineResponse
+	8,  // 59: argon.v1.MachineService.UnpauseMachine:output_type -> argon.v1.UnpauseMachineResponse
+	10, // 60: argon.v1.MachineService.ResetMachine:output_type -> argon.v1.ResetMachineResponse
+	12, // 61: argon.v1.MachineService.RestartMachine:output_type -> argon.v1.RestartMachineResponse
+	14, // 62: argon.v1.MachineService.CopyMachine:output_type -> argon.v1.CopyMachineResponse
+	16, // 63: argon.v1.MachineService.CheckpointMachine:output_type -> argon.v1.CheckpointMachineResponse
+	18, // 64: argon.v1.MachineService.SuspendMachine:output_type -> argon.v1.SuspendMachineResponse
+	20, // 65: argon.v1.MachineService.ResumeMachine:output_type -> argon.v1.ResumeMachineResponse
+	22, // 66: argon.v1.MachineService.CloneMachine:output_type -> argon.v1.CloneMachineResponse
+	32, // 67: argon.v1.MachineService.Console:output_type -> argon.v1.ConsoleResponse
+	60, // 68: argon.v1.MachineService.ExecInMachine:output_type -> argon.v1.ExecInAppResponse
+	30, // 69: argon.v1.MachineService.ReadConsoleLog:output_type -> argon.v1.ReadConsoleLogResponse
+	34, // 70: argon.v1.MachineService.Display:output_type -> argon.v1.DisplayResponse
+	36, // 71: argon.v1.MachineService.Screenshot:output_type -> argon.v1.ScreenshotResponse
+	38, // 72: argon.v1.MachineService.QuiesceMachine:output_type -> argon.v1.QuiesceMachineResponse
+	40, // 73: argon.v1.MachineService.ImportMachine:output_type -> argon.v1.ImportMachineResponse
+	42, // 74: argon.v1.MachineService.ExportMachine:output_type -> argon.v1.ExportMachineResponse
+	44, // 75: argon.v1.MachineService.CreateMachineFromUrl:output_type -> argon.v1.CreateMachineFromUrlResponse
+	46, // 76: argon.v1.MachineService.ConvertMachineDefinition:output_type -> argon.v1.ConvertMachineDefinitionResponse
+	49, // 77: argon.v1.MachineService.ListMigrationTargets:output_type -> argon.v1.ListMigrationTargetsResponse
+	53, // [53:78] is the sub-list for method output_type
+	28, // [28:53] is the sub-list for method input_type
 	28, // [28:28] is the sub-list for extension type_name
 	28, // [28:28] is the sub-list for extension extendee
 	0,  // [0:28] is the sub-list for field type_name
@@ -3338,6 +3360,7 @@ func file_argon_v1_machine_service_proto_init() {
 	if File_argon_v1_machine_service_proto != nil {
 		return
 	}
+	file_argon_v1_app_service_proto_init()
 	file_argon_v1_checkpoint_service_proto_init()
 	file_argon_v1_error_proto_init()
 	file_argon_v1_machine_proto_init()

@@ -59,24 +59,51 @@ func NewApps(o AppOptions) (Apps, error) {
 const treePrefix = "tree-"
 
 // Disk implements image.Apps.
-func (p Apps) Disk(ctx context.Context, archive string, disk *os.File) (err error) {
+func (p Apps) Disk(ctx context.Context, format image.Format, archive string, disk *os.File) error {
+	return p.withScratchDir(func(dir string) (err error) {
+		var kernel bootdisk.Kernel
+		if format == image.AppDisk {
+			if kernel, err = bootdisk.FindKernel(p.kernels...); err != nil {
+				return err
+			}
+		}
+		tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
+		if err != nil {
+			return err
+		}
+		if format == image.RootDisk {
+			return bootdisk.BuildRoot(ctx, disk, tree.Root, 0)
+		}
+		return bootdisk.Build(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Config: initConfigOf(tree.Config)})
+	})
+}
+
+// RestoreRoot implements image.Apps.
+func (p Apps) RestoreRoot(ctx context.Context, tar io.Reader, from image.Root, disk *os.File) (notes []string, _ error) {
+	err := p.withScratchDir(func(dir string) error {
+		limit, err := newUnpackLimit(p.settings(), dir)
+		if err != nil {
+			return err
+		}
+		tree := filepath.Join(dir, "root")
+		if notes, err = rootfs.Restore(ctx, tar, from.Dir, tree, limit.bytes); err != nil {
+			return limit.explain(err)
+		}
+		return bootdisk.BuildRoot(ctx, disk, tree, from.MinBytes)
+	})
+	return notes, err
+}
+
+// withScratchDir calls build with a temporary directory that only root can enter.
+func (p Apps) withScratchDir(build func(dir string) error) error {
 	if os.Geteuid() != 0 {
 		return errors.New("this server does not run as root and cannot set the ownership of the image's files")
-	}
-	kernel, err := bootdisk.FindKernel(p.kernels...)
-	if err != nil {
-		return err
 	}
 	dir, err := os.MkdirTemp(p.spool, treePrefix)
 	if err != nil {
 		return fmt.Errorf("unpack image: %w", err)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
-	if err != nil {
-		return err
-	}
-	return bootdisk.Build(ctx, disk, bootdisk.Contents{Kernel: kernel, Tree: tree.Root, Config: initConfigOf(tree.Config)})
+	return errors.Join(build(dir), os.RemoveAll(dir))
 }
 
 // initConfigOf converts an OCI image configuration to an init configuration.

@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
-// containerOf returns the container spec of an app instance, or nil for a virtual machine.
+// containerOf returns the spec of a container, or nil for a virtual machine.
 func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container {
 	c := m.GetSpec().GetContainer()
 	if !record.IsContainer(m) {
@@ -28,15 +28,18 @@ func containerOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Container 
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), ReadOnly: c.GetReadOnly(), Terminal: c.GetTerminal(),
 		LayerBytes: int64(c.GetWritableLayerBytes()), PidsLimit: c.GetPidsLimit(), StopSignal: c.GetStopSignal(), Options: runOptionsOf(c),
 	}
-	is.Health = healthOf(st, m)
+	is.Health, is.OwnNetworkConfig = healthOf(st, m), c.GetOwnNetworkConfig()
 	is.Options.OOMScoreAdj = oomScoreAdj(m, st.Servers.Get(m.GetAssignment().GetServerId()))
 	for disk, at := range c.GetMounts() {
 		if at.VolumeIndex != nil {
 			disk = int(at.GetVolumeIndex())
+		} else if c.GetSystem() {
+			disk++ // The root volume has no mount.
 		}
 		is.Mounts = append(is.Mounts, hypervisor.Mount{
 			Disk: disk, Path: at.GetPath(), ReadOnly: at.GetReadOnly(), FileSystem: at.GetFileSystem(),
-			NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath(), Optional: appplan.MountsImageVolume(st, m, disk, at.GetPath()),
+			NoCopy: at.GetNoCopy(), SubPath: at.GetSubPath(),
+			Optional: record.IsInstance(m) && appplan.MountsImageVolume(st, m, disk, at.GetPath()),
 		})
 	}
 	return is

@@ -47,8 +47,9 @@ type guestSeen struct {
 	// to the guest before that.
 	adopted bool
 	// exited is set once the process has exited. poweredOff is set if the guest powered itself off.
-	exited, poweredOff bool
-	status             hypervisor.Status
+	// rebooted is also set if it must then be started again.
+	exited, poweredOff, rebooted bool
+	status                       hypervisor.Status
 	// statusSince is when that status was first seen. longPause is set once the guest has not run for briefPause.
 	statusSince  time.Time
 	longPause    bool
@@ -330,8 +331,12 @@ func (g *guestSeen) isHalted(now time.Time) bool {
 // limitsOf returns the desired limits of a machine's guest.
 func limitsOf(m *catalogv1.Machine) hypervisor.Limits {
 	s := m.GetSpec().GetLimits()
+	percent := s.GetCpuPercent()
+	if record.IsSystemContainer(m.GetSpec()) && percent == 0 { // It has no vCPUs that would limit it.
+		percent = 100 * record.EffectiveHardware(m).GetCpus()
+	}
 	return hypervisor.Limits{
-		CPUPercent: s.GetCpuPercent(), CPUWeight: s.GetCpuWeight(),
+		CPUPercent: percent, CPUWeight: s.GetCpuWeight(),
 		DiskIOPS: s.GetDiskIops(), DiskBytesPerSecond: s.GetDiskBytesPerSecond(),
 	}
 }

@@ -50,6 +50,7 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 			mon.table.update(func() {
 				g.exited = true
 				g.poweredOff = g.status.State == hypervisor.ShutDown || (err == nil && last.State == hypervisor.ShutDown)
+				g.rebooted = err == nil && last.Reason == hypervisor.ByReboot
 			})
 			return
 		case <-tick.C:
@@ -70,7 +71,9 @@ func (rc *Reconciler) reap(ctx context.Context, m *catalogv1.Machine, g *guest, 
 		if err := rc.recordTaskResult(ctx, m, g); err != nil {
 			return err
 		}
-	case unrequested && g.poweredOff:
+	case unrequested && g.rebooted && rc.Now().Sub(g.since) >= reconcile.FirstPause: // A faster reboot is a crash loop.
+		rc.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-rebooted", "rebooted from inside"))
+	case unrequested && g.poweredOff && !g.rebooted:
 		e := record.MachineEvent(m, argonv1.Severity_SEVERITY_INFO, "machine-powered-off", "powered off from inside")
 		if err := rc.recordStop(ctx, m, e); err != nil {
 			return err

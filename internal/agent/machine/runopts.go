@@ -12,7 +12,7 @@ func runOptionsOf(c *argonv1.Container) runopts.Options {
 	o := runopts.Options{
 		AddCapabilities: c.GetCapabilities(), DropCapabilities: c.GetDropCapabilities(),
 		NoNewPrivileges: c.GetNoNewPrivileges(), Groups: c.GetAdditionalGroups(), HostNetwork: c.GetHostNetwork(),
-		Init: c.GetInit(), StdinOpen: c.GetStdinOpen(), ShmBytes: c.GetShmBytes(), Sysctls: c.GetSysctls(),
+		System: c.GetSystem(), Init: c.GetInit(), StdinOpen: c.GetStdinOpen(), ShmBytes: c.GetShmBytes(), Sysctls: c.GetSysctls(),
 		DNS: runopts.DNS{
 			Hostname: c.GetHostname(), Domain: c.GetDomainName(),
 			Servers: c.GetDnsServers(), Search: c.GetDnsSearch(), Options: c.GetDnsOptions(),

@@ -75,7 +75,7 @@ func (o startOrder) awaited(m *catalogv1.Machine) string {
 
 // startOrderBlocker explains why a machine must not start yet, or returns "".
 func (p *Pass) startOrderBlocker(m *catalogv1.Machine, local *machine) string {
-	if len(local.guests) > 0 || !p.plan.Allowed || record.IsContainer(m) || !record.ToRunHere(m) ||
+	if len(local.guests) > 0 || !p.plan.Allowed || record.IsInstance(m) || !record.ToRunHere(m) ||
 		!reconcile.AssignedTo(m, p.rc.ServerID) {
 		local.orderWait = orderWait{}
 		return ""

@@ -87,27 +87,66 @@ func (k *shimState) attach(l link.Conn) error {
 	return l.Send(response{Status: k.state()}, s.terminal, outputPipe)
 }
 
-// attach connects the caller to the main process's terminal until ctx is done or the process exits.
-func (c *Container) attach(ctx context.Context, o ExecOptions) (Exit, error) {
+// openTerminal returns the main process's terminal, and a pipe with its output from now on.
+func (c *Container) openTerminal(ctx context.Context) (terminal, output *os.File, _ error) {
 	l, err := c.connect(ctx)
 	if err != nil {
-		return Exit{}, err
+		return nil, nil, err
 	}
 	defer l.Close()
 	if err := l.Send(request{Op: opAttach}); err != nil {
-		return Exit{}, c.connError(ctx, err)
+		return nil, nil, c.connError(ctx, err)
 	}
 	_, files, err := c.receive(ctx, l)
 	if err != nil {
-		return Exit{}, err
+		return nil, nil, err
 	}
 	if len(files) != 2 {
 		link.CloseAll(files)
-		return Exit{}, errNoTerminal
+		return nil, nil, errNoTerminal
+	}
+	return files[0], files[1], nil
+}
+
+// Terminal is a connection to the main process's terminal.
+type Terminal struct{ input, output *os.File }
+
+// Attach connects to the main process's terminal. Reads return io.EOF after the process has exited, and after the
+// caller has fallen behind for watcherTimeout.
+func (c *Container) Attach(ctx context.Context) (*Terminal, error) {
+	terminal, output, err := c.openTerminal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer link.CloseAll([]*os.File{terminal, output})
+	t := &Terminal{}
+	if t.input, err = pollable(terminal); err != nil {
+		return nil, err
+	}
+	if t.output, err = pollable(output); err != nil {
+		return nil, errors.Join(err, t.input.Close())
+	}
+	return t, nil
+}
+
+func (t *Terminal) Read(p []byte) (int, error)  { return t.output.Read(p) }
+func (t *Terminal) Write(p []byte) (int, error) { return t.input.Write(p) }
+
+// SetWriteDeadline limits the wait for the process to accept input.
+func (t *Terminal) SetWriteDeadline(at time.Time) error { return t.input.SetWriteDeadline(at) }
+
+// Close detaches from the terminal, and unblocks Read and Write.
+func (t *Terminal) Close() error { return errors.Join(t.input.Close(), t.output.Close()) }
+
+// attach connects the caller to the main process's terminal until ctx is done or the process exits.
+func (c *Container) attach(ctx context.Context, o ExecOptions) (Exit, error) {
+	terminal, output, err := c.openTerminal(ctx)
+	if err != nil {
+		return Exit{}, err
 	}
 	p := newExecStreams(o)
 	defer p.shutdown()
-	if err := p.terminal(files[0], files[1]); err != nil {
+	if err := p.terminal(terminal, output); err != nil {
 		return Exit{}, err
 	}
 	if err := p.drain(ctx); err != nil {

@@ -134,7 +134,10 @@ func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (mad
 		return made, err
 	}
 	k.user, k.filesDir, k.files = made.User, files[0], placedFiles(o.Spec.Files)
-	if len(files) > 1 {
+	if len(files) > 1 && k.spec.System {
+		err = k.holdOpen(files[1])
+	}
+	if len(files) > 1 && err == nil {
 		k.console, err = k.out.openConsole(files[1])
 	}
 	return made, err

@@ -48,7 +48,7 @@ func RunShim(args []string, log io.Writer) error {
 // shimState manages one container.
 type shimState struct {
 	spec  Spec
-	runc  runc.Runner
+	runc  *runc.Runner
 	users runc.Users
 	user  specs.User
 	log   io.Writer
@@ -57,6 +57,8 @@ type shimState struct {
 	ownsNetwork bool
 	// console is the main process's terminal, or nil if it has none.
 	console *console
+	// heldConsole is the result of holdOpen, or nil.
+	heldConsole *os.File
 	// files holds the Spec's files, keyed by target path.
 	files    map[string]*placedFile
 	filesDir *os.File
@@ -105,6 +107,9 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 		}
 		defer lock.Close()
 	}
+	if k.runc, err = k.spec.NewRunner(k.users); err != nil {
+		return Exit{}, err
+	}
 	kills, err := cgroup.OpenOOMKills()
 	if err != nil {
 		return Exit{}, err
@@ -112,6 +117,7 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 	defer kills.Close()
 	output := newOutput(filepath.Join(dir, logDir))
 	defer output.close()
+	defer func() { _ = k.heldConsole.Close() }()
 	k.out = output
 	if k.helper, err = k.create(dir, o); err != nil && kills.Any() {
 		err = errNoMemory
@@ -221,6 +227,9 @@ func (k *shimState) signal(s unix.Signal) error {
 // terminate sends the stop signal to the main process.
 func (k *shimState) terminate() error {
 	k.stopping.Store(true)
+	if k.spec.System {
+		return k.signal(powerOffSignal(k.main.Pid))
+	}
 	how, err := signals.Number(k.spec.StopSignal)
 	if err != nil {
 		return err

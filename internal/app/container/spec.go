@@ -25,7 +25,7 @@ type Spec struct {
 	// ID identifies the container. Only one container with a given ID can exist at a time.
 	ID string `json:"id"`
 	// Root is the directory of the unpacked image (see rootfs). It is never written, so many
-	// containers can share it.
+	// containers can share it. A system container has none.
 	Root string `json:"root"`
 	// LargeIDs lists the user and group IDs above 65535 that the image uses.
 	LargeIDs []uint32 `json:"large_ids,omitempty"`
@@ -131,7 +131,8 @@ type File struct {
 	UID *uint32 `json:"uid,omitempty"`
 	GID *uint32 `json:"gid,omitempty"`
 	// System marks a generated file such as /etc/hosts, which yields to any other file or mount at
-	// its target. Only such a file is writable, unless the root file system is read-only.
+	// its target. Only such a file is writable, unless the root file system is read-only. A system
+	// container stores it in its root volume.
 	System bool `json:"system,omitempty"`
 	// Writable stores the file in the volume or the share that contains Target, as filetree.Install does. If a volume is
 	// mounted at Target itself, the file is that mount's SubPath.
@@ -155,7 +156,11 @@ func (s *Spec) check() error {
 		return fmt.Errorf("invalid container ID %q", s.ID)
 	case len(s.Args) == 0 || s.Args[0] == "":
 		return errors.New("no command specified, and the image has no default; specify a command")
-	case !filepath.IsAbs(s.Root):
+	case s.System && (len(s.Mounts) == 0 || s.Mounts[0].Target != "/"):
+		return errors.New("a system container needs a root volume")
+	case s.System && (s.UsesHostIDs() || s.HostNetwork):
+		return errors.New("a system container can use neither shares nor the host network")
+	case !s.System && !filepath.IsAbs(s.Root):
 		return fmt.Errorf("image directory %q is not absolute", s.Root)
 	case s.WorkDir != "" && !filepath.IsAbs(s.WorkDir):
 		return fmt.Errorf("working directory %q is not absolute", s.WorkDir)
@@ -174,7 +179,7 @@ func (s *Spec) check() error {
 		switch {
 		case !filepath.IsAbs(m.Source) || !filepath.IsAbs(m.Target):
 			return fmt.Errorf("mount %q at %q: both paths must be absolute", m.Source, m.Target)
-		case target == "/":
+		case target == "/" && !s.System:
 			return fmt.Errorf("mount %s at /: cannot replace the root file system", m.Source)
 		case seen[target]:
 			return fmt.Errorf("two mounts at %s: each mount needs its own target path", target)

@@ -1,4 +1,4 @@
-// Package containerdriver is the hypervisor driver for app instances, whose guests are containers.
+// Package containerdriver is the hypervisor driver for app instances and system containers.
 //
 // It translates a guest's spec to a container spec and configures the container's network
 // interfaces. Running containers belongs in internal/app/container, and the caller supplies the
@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"path/filepath"
 	"slices"
@@ -22,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/serial"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
 )
 
@@ -30,6 +30,8 @@ type Options struct {
 	// Runner manages the containers' processes, and no others.
 	Runner proc.Runner
 	Engine *container.Engine
+	// Dir returns a guest's directory, which only root can write to.
+	Dir func(guestID string) string
 	// Image returns the unpacked tree of an image that is stored on this server.
 	Image func(ctx context.Context, imageID string) (rootfs.Tree, error)
 	// Serve starts the cluster services for a guest. They run until Service.Stop is called.
@@ -95,6 +97,9 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	if err := h.Capabilities().Check(s); err != nil {
 		return nil, err
 	}
+	if s.Container.Options.System {
+		return h.startSystem(ctx, s)
+	}
 	image, err := h.opts.Image(ctx, s.Container.ImageID)
 	if err != nil {
 		return nil, err
@@ -115,6 +120,13 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 	if err := h.opts.Shares(ctx, s.ID, &spec); err != nil {
 		return nil, err
 	}
+	return h.start(ctx, spec, s.Networks, service)
+}
+
+// start creates a container, connects its NICs and starts it.
+func (h *Hypervisor) start(
+	ctx context.Context, spec container.Spec, nics []hypervisor.Network, service Service,
+) (hypervisor.Guest, error) {
 	var held *namespaces
 	spec.Connect = func(pid int) (err error) {
 		if held, err = openNamespaces(pid, len(spec.Shares) > 0); err != nil {
@@ -123,7 +135,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		if spec.HostNetwork {
 			return h.opts.OpenHostNetwork(pid)
 		}
-		for _, n := range s.Networks {
+		for _, n := range nics {
 			err = errors.Join(err, attachNIC(pid, n))
 		}
 		if err == nil && len(spec.Shares) > 0 && !spec.FileServer {
@@ -137,7 +149,7 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 		return nil, err
 	}
 	err = h.mountOnServer(c, service.ServerMount)
-	g := h.guest(c, service, held)
+	g := h.guest(ctx, c, service, held)
 	if err == nil {
 		err = c.Start(ctx)
 	}
@@ -148,20 +160,27 @@ func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor
 }
 
 // guest returns the guest for a container. held may be nil.
-func (h *Hypervisor) guest(c *container.Container, s Service, held *namespaces) *guest {
+func (h *Hypervisor) guest(ctx context.Context, c *container.Container, s Service, held *namespaces) *guest {
 	context.AfterFunc(contextUntil(c.Done()), s.Stop)
 	done := make(chan struct{})
+	g := &guest{Container: c, driver: h, done: done}
+	if h.isSystem(c.ID()) {
+		g.console = h.newConsole(ctx, c)
+	}
 	go func() { // This goroutine ends with the container, and Done waits for it.
 		defer close(done)
-		var mounted sync.WaitGroup
+		var helpers sync.WaitGroup
 		if s.ServerMount != "" {
-			mounted.Go(func() { h.keepOnServer(c, s.ServerMount) })
+			helpers.Go(func() { h.keepOnServer(c, s.ServerMount) })
+		}
+		if g.console != nil {
+			helpers.Go(func() { g.console.Run(context.Background(), c.Done()) })
 		}
 		held.awaitExit(c.Done())
-		mounted.Wait()
+		helpers.Wait()
 		held.release()
 	}()
-	return &guest{c, h, done}
+	return g
 }
 
 // contextUntil returns a context that is canceled when done is closed.
@@ -185,7 +204,9 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		StopSignal: cmp.Or(s.Container.StopSignal, image.Config.StopSignal),
 		LayerBytes: s.Container.LayerBytes, PidsLimit: s.Container.PidsLimit, Options: s.Container.Options, FileServer: service.FileServer,
 		Limits: cgroup.Limits{CPUPercent: s.Limits.CPUPercent, CPUWeight: s.Limits.CPUWeight, MemoryBytes: uint64(s.MemoryBytes)},
-		Mounts: slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts),
+	}
+	if service.Dir != "" {
+		is.Mounts = slices.Concat([]container.Mount{{Source: service.Dir, Target: service.Path, ReadOnly: true}}, service.Mounts)
 	}
 	if h := s.Container.Health; h != nil {
 		is.Health = &container.Health{
@@ -231,12 +252,14 @@ func (h *Hypervisor) Adopt(ctx context.Context, id string) (hypervisor.Guest, er
 	if err != nil {
 		return nil, err
 	}
-	s, err := h.opts.Serve(ctx, id)
-	if err != nil {
-		return nil, fmt.Errorf("start cluster services for %s: %w", id, err)
+	s := Service{Stop: func() {}}
+	if !h.isSystem(id) {
+		if s, err = h.opts.Serve(ctx, id); err != nil {
+			return nil, fmt.Errorf("start cluster services for %s: %w", id, err)
+		}
 	}
 	held, _ := openNamespaces(c.PID(), hasShareMounts(c.PID())) // fails only if the container has just exited
-	return h.guest(c, s, held), nil
+	return h.guest(ctx, c, s, held), nil
 }
 
 // List implements hypervisor.Hypervisor.
@@ -258,6 +281,8 @@ type guest struct {
 	*container.Container
 	driver *Hypervisor
 	done   <-chan struct{}
+	// console is nil unless the guest is a system container.
+	console *serial.Console
 }
 
 // Done returns a channel that is closed when the container has exited and its NICs are gone.
@@ -278,6 +303,11 @@ func (g *guest) Kill(ctx context.Context) error {
 
 func (g *guest) Status(ctx context.Context) (hypervisor.Status, error) {
 	s, failure, err := g.Health(ctx)
+	if errors.Is(err, container.ErrEnded) {
+		if final, ok := g.finalStatus(); ok {
+			return final, nil
+		}
+	}
 	switch {
 	case err != nil:
 		return hypervisor.Status{}, err
@@ -300,10 +330,6 @@ func (g *guest) Pause(context.Context) error { return hypervisor.ErrUnsupported 
 // Resume starts a container that was created but never started. This happens when an earlier daemon
 // process exits between the two steps.
 func (g *guest) Resume(ctx context.Context) error { return g.Start(ctx) }
-
-func (g *guest) Console(context.Context) (io.ReadWriteCloser, error) {
-	return nil, hypervisor.ErrUnsupported
-}
 
 // ExitReason implements hypervisor.Guest.
 func (g *guest) ExitReason() string {

@@ -26,11 +26,7 @@ ff02::2	ip6-allrouters
 func resolverFiles(s hypervisor.Spec) []container.File {
 	dns := s.Container.Options.DNS
 	dns.Hostname = cmp.Or(dns.Hostname, s.Name)
-	// The first network that has a resolver supplies it.
-	var primary hypervisor.Network
-	if i := slices.IndexFunc(s.Networks, func(n hypervisor.Network) bool { return n.Resolver.IsValid() }); i >= 0 {
-		primary = s.Networks[i]
-	}
+	primary := resolvingNetwork(s)
 	resolver := resolvConf(dns, primary)
 	if s.Container.Options.HostNetwork {
 		primary.Host = netip.AddrFrom4([4]byte{127, 0, 0, 1})
@@ -44,6 +40,14 @@ func resolverFiles(s hypervisor.Spec) []container.File {
 		container.SystemFile("/etc/resolv.conf", resolver),
 		container.SystemFile("/etc/hostname", dns.Hostname+"\n"),
 	}
+}
+
+// resolvingNetwork returns the first network that has a resolver, or the zero value.
+func resolvingNetwork(s hypervisor.Spec) (n hypervisor.Network) {
+	if i := slices.IndexFunc(s.Networks, func(n hypervisor.Network) bool { return n.Resolver.IsValid() }); i >= 0 {
+		n = s.Networks[i]
+	}
+	return n
 }
 
 func hostsFile(dns runopts.DNS, networks []hypervisor.Network, gateway netip.Addr) string {

@@ -111,6 +111,9 @@ func containerNeeds(c *argonv1.Container) (needs []Need) {
 	add := func(format string, args ...any) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_CAPABILITIES, fmt.Sprintf(format, args...)})
 	}
+	if c.GetSystem() {
+		add("a system container")
+	}
 	for _, name := range c.GetCapabilities() {
 		if !runopts.IsDefaultCapability(name) {
 			add("capability %s", name)

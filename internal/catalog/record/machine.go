@@ -13,8 +13,14 @@ const (
 	KindContainer = argonv1.WorkloadKind_WORKLOAD_KIND_CONTAINER
 )
 
-// IsContainer reports whether a workload is a container rather than a virtual machine.
+// IsContainer reports whether a workload shares its server's kernel: it is an instance or a system container.
 func IsContainer(m *catalogv1.Machine) bool { return m.GetKind() == KindContainer }
+
+// IsSystemContainer reports whether a spec describes a machine that is a container.
+func IsSystemContainer(s *argonv1.MachineSpec) bool { return s.GetContainer().GetSystem() }
+
+// IsInstance reports whether a workload belongs to an app or a share. Users see all other workloads as machines.
+func IsInstance(m *catalogv1.Machine) bool { return IsContainer(m) && !IsSystemContainer(m.GetSpec()) }
 
 // Noun returns the user-facing noun for a machine record: "machine", "instance" for an app
 // instance, or "share" for a file server.
@@ -22,7 +28,7 @@ func Noun(m *catalogv1.Machine) string {
 	if IsFileServer(m.GetSpec()) {
 		return "share"
 	}
-	if IsContainer(m) {
+	if IsInstance(m) {
 		return "instance"
 	}
 	return "machine"

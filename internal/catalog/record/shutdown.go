@@ -37,11 +37,11 @@ func AwaitsStopOrder(s *argonv1.ClusterShutdown, m *catalogv1.Machine) bool {
 	return !ok || order < reached
 }
 
-// StartsBefore reports whether a precedes b in the start order of their project. Containers are not
+// StartsBefore reports whether a precedes b in the start order of their project. Instances are not
 // part of that order.
 func StartsBefore(a, b *catalogv1.Machine) bool {
 	first, second := a.GetSpec().GetStartOrder(), b.GetSpec().GetStartOrder()
-	return first != 0 && (second == 0 || first < second) && !IsContainer(b) && a.GetMeta().GetProject() == b.GetMeta().GetProject()
+	return first != 0 && (second == 0 || first < second) && !IsInstance(b) && a.GetMeta().GetProject() == b.GetMeta().GetProject()
 }
 
 // ServerStopping reports whether the daemon that holds a server's lease has begun a graceful stop.

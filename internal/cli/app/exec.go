@@ -8,7 +8,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	strings "strings"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -20,6 +20,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -124,22 +125,28 @@ func printAppLine(sess *session.Session, style logStyle, l *argonv1.ReadAppLogRe
 
 func execCommand(sess *session.Session) *cobra.Command {
 	start := &argonv1.ExecInAppRequest_Start{}
-	cmd := &cobra.Command{
-		Use: "exec NAME -- COMMAND...", Short: "Run a command in an instance of an app",
+	cmd := ExecCommand(sess, &cobra.Command{
+		Short: "Run a command in an instance of an app",
 		Long: `Runs a command in one of the app's instances and exits with the command's exit
 code. When run from a terminal, it allocates a terminal for the command.`,
-		Example: "  argon app exec web -- ls /\n  argon app exec db --instance 2 -- sh",
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) < 2 {
-				return command.Usagef(cmd, "specify the app's NAME, and a COMMAND after --")
-			}
-			return nil
-		},
+		Example:           "  argon app exec web -- ls /\n  argon app exec db --instance 2 -- sh",
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
-	}
+	}, catalog.KindApp, start)
 	cmd.Flags().Uint32Var(&start.Instance, "instance", 0, "run the command in instance `N` (default: any running instance)")
-	cmd.Flags().StringVarP(&start.User, "user", "u", "", "run the command as `USER[:GROUP]` (default: the app's user)")
-	cmd.Flags().StringVar(&start.WorkDir, "workdir", "", "run the command in `DIR` (default: the app's working directory)")
+	return cmd
+}
+
+// ExecCommand completes the exec command of apps or of machines. The command's flags set the fields of start.
+func ExecCommand(sess *session.Session, cmd *cobra.Command, kind string, start *argonv1.ExecInAppRequest_Start) *cobra.Command {
+	cmd.Use = "exec NAME -- COMMAND..."
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) < 2 {
+			return command.Usagef(cmd, "specify the %s's NAME, and a COMMAND after --", kind)
+		}
+		return nil
+	}
+	cmd.Flags().StringVarP(&start.User, "user", "u", "", "run the command as `USER[:GROUP]` (default: the main process's user)")
+	cmd.Flags().StringVar(&start.WorkDir, "workdir", "", "run the command in `DIR` (default: the main process's working directory)")
 	var env workload.Env
 	env.Add(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
@@ -150,7 +157,7 @@ code. When run from a terminal, it allocates a terminal for the command.`,
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
-		code, err := Exec(ctx, sess, c, start, sess.In)
+		code, err := ExecIn(ctx, sess, c, kind, start, sess.In)
 		if err == nil && code != 0 {
 			return &command.ExitError{Code: int(code)}
 		}
@@ -203,18 +210,29 @@ func (l *detachReader) Read(p []byte) (int, error) {
 func Exec(
 	ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader,
 ) (code int32, err error) {
+	return ExecIn(ctx, sess, c, catalog.KindApp, start, typed)
+}
+
+// ExecIn is like Exec for an app or a machine.
+func ExecIn(
+	ctx context.Context, sess *session.Session, c *client.Client, kind string, start *argonv1.ExecInAppRequest_Start, typed io.Reader,
+) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	in, _ := sess.In.(*os.File)
 	if start.Terminal = output.IsTerminal(sess.In) && output.IsTerminal(sess.Out); start.GetTerminal() {
 		old, err := term.MakeRaw(int(in.Fd()))
 		if err != nil {
-			return 0, fmt.Errorf("app exec: set up terminal: %w", err)
+			return 0, fmt.Errorf("%s exec: set up terminal: %w", kind, err)
 		}
 		defer func() { _ = term.Restore(int(in.Fd()), old) }()
 		start.Columns, start.Rows = terminalSize(in)
 	}
-	stream, err := c.Apps.ExecInApp(ctx)
+	open := c.Apps.ExecInApp
+	if kind == catalog.KindMachine {
+		open = c.Machines.ExecInMachine
+	}
+	stream, err := open(ctx)
 	if err != nil {
 		return 0, err
 	}

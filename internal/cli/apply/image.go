@@ -92,7 +92,7 @@ func prepareImages(
 	disks := map[string]string{} // image names by source
 	for _, s := range rest {
 		switch i := s.GetImage(); {
-		case i == nil, i.GetName() != "" && i.GetFormat() != string(image.AppDisk):
+		case i == nil, i.GetName() != "" && (i.GetFormat() == "" || i.GetFormat() == string(image.App)):
 		case i.GetFormat() != "":
 			i.Name, err = importApp(ctx, sess, c, files, s)
 		case disks[i.GetSource()] != "":

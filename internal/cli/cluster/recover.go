@@ -184,7 +184,7 @@ func recoverCluster(ctx context.Context, sess *session.Session, file string, f r
 func workloadCounts(st *catalog.State) string {
 	copies := 0
 	for m := range st.Machines.Values() {
-		if record.IsContainer(m) {
+		if record.IsInstance(m) {
 			copies++
 		}
 	}

@@ -27,10 +27,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/tartree"
 )
 
-// location is a local path if kind is empty, and otherwise a path in an app, a volume or a share.
+// location is a local path if kind is empty, and otherwise a path in an app, a system container, a volume or a share.
 type location struct{ kind, name, path string }
 
-var remoteLocation = regexp.MustCompile(`(?s)^(?:(app|volume|share)/)?([a-z0-9-]+):/*(.*)$`)
+var remoteLocation = regexp.MustCompile(`(?s)^(?:(app|machine|volume|share)/)?([a-z0-9-]+):/*(.*)$`)
 
 func parseLocation(text string) location {
 	m := remoteLocation.FindStringSubmatch(text)
@@ -45,9 +45,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	c := copier{sess: sess}
 	cmd := &cobra.Command{
 		Use:   "cp SOURCE DESTINATION",
-		Short: "Copy files to or from an app, a volume or a share",
+		Short: "Copy files to or from an app, a system container, a volume or a share",
 		Long: `Copies a file or a directory. Each side is a local path, APP:PATH,
-volume/NAME:PATH or share/NAME:PATH.
+machine/NAME:PATH, volume/NAME:PATH or share/NAME:PATH.
 
 If DESTINATION is a directory, SOURCE is copied into it. To copy only the
 contents of a directory, end SOURCE with "/.". Existing files are replaced.
@@ -65,7 +65,7 @@ Symbolic links inside a directory are copied as links.`,
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		switch from, to = parseLocation(args[0]), parseLocation(args[1]); {
 		case from.kind == "" && to.kind == "":
-			return command.Usagef(cmd, "one side must be APP:PATH, volume/NAME:PATH or share/NAME:PATH")
+			return command.Usagef(cmd, "one side must be APP:PATH, machine/NAME:PATH, volume/NAME:PATH or share/NAME:PATH")
 		case from.kind == to.kind && from.name == to.name:
 			return command.Usagef(cmd, "SOURCE and DESTINATION are in the same %s", from.kind)
 		case from.path == "-" || to.path == "-":
@@ -184,13 +184,15 @@ func (c copier) send(ctx context.Context, from location, to io.Writer) error {
 // run runs an operation of package filetool in the container of an opened location.
 func (c copier) run(ctx context.Context, at location, args []string, in io.Reader, out io.Writer) error {
 	start := &argonv1.ExecInAppRequest_Start{Name: at.name, Command: args, User: c.user, WorkDir: "/"}
-	if at.kind == catalog.KindApp {
+	switch at.kind {
+	case catalog.KindApp:
 		start.Instance = c.instance
-	} else {
-		start.Name, start.WorkDir = at.jobName(), mountPath
+	case catalog.KindMachine:
+	default:
+		start.Name, start.WorkDir, at.kind = at.jobName(), mountPath, catalog.KindApp
 	}
 	var message messageWriter
-	switch code, err := app.Exec(ctx, &session.Session{In: in, Out: out, Err: &message}, c.client, start, in); {
+	switch code, err := app.ExecIn(ctx, &session.Session{In: in, Out: out, Err: &message}, c.client, at.kind, start, in); {
 	case err != nil || code == 0:
 		return err
 	case code == filetool.ExitNotEmpty:

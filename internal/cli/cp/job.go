@@ -34,7 +34,7 @@ func (l location) jobName() string {
 // open returns a location with the path that its container sees. The caller must call release.
 func (c copier) open(ctx context.Context, l location, readOnly bool) (_ location, release func(), err error) {
 	switch l.kind {
-	case "":
+	case "", catalog.KindMachine:
 		return l, func() {}, nil
 	case catalog.KindApp:
 		return l, func() {}, c.checkInstance(ctx, l.name)

@@ -32,7 +32,7 @@ func FileSource(path string) string {
 type AppSource struct {
 	// Source is an image name, a local file, an https URL or a registry reference.
 	Source string
-	// Format is image.App for containers, or image.AppDisk for machines.
+	// Format is image.App for apps, or image.AppDisk or image.RootDisk for machines.
 	Format image.Format
 	Pull   argonv1.PullPolicy
 	// Workload is the name of the app or machine. An image from a file is named after it.

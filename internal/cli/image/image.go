@@ -94,7 +94,7 @@ memory size and vCPU count become the defaults for new machines.
 }
 
 // otherFormats are the formats of images that are not disks.
-var otherFormats = []string{string(image.App), string(image.Kernel), string(image.Initrd)}
+var otherFormats = []string{string(image.App), string(image.RootDisk), string(image.Kernel), string(image.Initrd)}
 
 // openAny is like Open, but also accepts registry references and disks that need converting.
 func openAny(

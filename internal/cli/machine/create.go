@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
@@ -22,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 	"github.com/argon-cluster/argon/internal/cli/workload"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	images "github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
@@ -44,7 +46,11 @@ firmware are the defaults.
 The machine joins the network "default", if it exists, and gets an address and a
 DNS name there. Outbound traffic uses its server's address. External hosts reach
 its published ports at any server's address. Use --network to join other
-networks (see "argon network"), or --network user to join none.`,
+networks (see "argon network"), or --network user to join none.
+
+With --container, the machine is a system container: it runs a whole
+distribution on its server's kernel, like an LXC container. Its image is a root
+file system archive or a container image, and each --volume is NAME:PATH.`,
 		Example: `  argon machine create web --image debian --disk 10GiB --publish 8080:80
   argon machine create web --image debian:13
   argon machine create web --image https://example.org/debian-12.qcow2
@@ -53,6 +59,7 @@ networks (see "argon network"), or --network user to join none.`,
   argon machine create spare --image debian --replicas 3 --stopped
   argon machine create shop1 --image debian --network shop
   argon machine create near --image debian --on s2
+  argon machine create dns --container --image ./debian-13-standard.tar.zst
   argon machine create old --hardware legacy --cdrom install --disk 20GiB`,
 		Args: command.Takes("NAME"),
 	}
@@ -96,6 +103,7 @@ type createFlags struct {
 	volumes, ports   []string
 	networks, shares []string
 	boot             cloudInitFlags
+	system           systemFlags
 }
 
 func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
@@ -115,6 +123,7 @@ func (c *createFlags) add(sess *session.Session, cmd *cobra.Command) {
 	flags.StringArrayVar(&c.shares, "share", nil,
 		"mount a share through cloud-init, as `NAME:PATH[,ro]`, such as home:/mnt/home (repeatable)")
 	c.boot.add(cmd)
+	c.system.add(cmd)
 	completion.Flag(sess, cmd, "image", completion.Names[*argonv1.Image])
 	completion.Flag(sess, cmd, "cdrom", completion.Names[*argonv1.Image])
 	completion.Flag(sess, cmd, "volume", completion.Names[*argonv1.Volume])
@@ -147,6 +156,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.Machine
 	}
 	proto.Merge(req.Spec, settings)
 	req.Spec.VolumeIds = c.volumes
+	if err := c.system.apply(req.GetSpec()); err != nil {
+		return nil, command.Usagef(cmd, "%v", err)
+	}
 	if req.Spec.Ports, err = workload.ParsePorts(c.ports); err != nil {
 		return nil, command.Usagef(cmd, "%v", err)
 	}
@@ -176,6 +188,9 @@ func (c *createFlags) request(cmd *cobra.Command, name string) (*argonv1.Machine
 func create(
 	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine,
 ) (_ *argonv1.CreateResourceResponse, err error) {
+	if record.IsSystemContainer(req.GetSpec()) && req.GetSpec().GetImage() != "" {
+		return createFromApp(ctx, sess, c, req, image.AppSource{Format: images.RootDisk})
+	}
 	if url := req.GetSpec().GetImage(); fetch.IsRemote(url) {
 		req.Spec.Image = ""
 		return createFromURL(ctx, sess, c, req, url)

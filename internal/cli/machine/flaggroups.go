@@ -11,6 +11,7 @@ var flagGroups = []command.FlagGroup{
 			"image", "disk", "volume", "cdrom", "floppy", "attach", "detach", "store", "replicas", "class", "encrypt", "only-on",
 		},
 	},
+	{Title: "System container", Flags: []string{"container", "own-network-config"}},
 	{Title: "CPU and memory", Flags: []string{
 		"cpus", "max-cpus", "memory", "max-memory", "acceleration", "cpu-type", "cpuset", "huge-pages",
 	}},

@@ -27,13 +27,13 @@ import (
 
 // NewCommand returns the "argon machine" command.
 func NewCommand(sess *session.Session) *cobra.Command {
-	cmd := command.Group("machine", "Manage virtual machines",
+	cmd := command.Group("machine", "Manage virtual machines and system containers",
 		`  argon machine create web --image debian --disk 10GiB --memory 1GiB --publish 8080:80
   argon machine ls
   argon machine console web`,
 		createCommand(sess), runCommand(sess), listCommand(sess), showCommand(sess),
 		startCommand(sess), stopCommand(sess), snapshot.NewMachineCommand(sess), removeCommand(sess),
-		migrateCommand(sess), consoleCommand(sess),
+		migrateCommand(sess), consoleCommand(sess), execCommand(sess),
 		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
 		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
 		pauseCommand(sess), unpauseCommand(sess), resetCommand(sess), restartCommand(sess), renameCommand(sess),
@@ -146,26 +146,29 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "volumes", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(strings.Join(v.GetStatus().GetVolumeNames(), ", "))
 	}},
+	output.Text("system container", func(v *argonv1.Machine) string {
+		switch c := v.GetSpec().GetContainer(); {
+		case !c.GetSystem():
+			return ""
+		case c.GetOwnNetworkConfig():
+			return "yes, with its own network configuration"
+		}
+		return "yes"
+	}),
 	{Name: "acceleration", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetStatus().GetAcceleration()))
 	}},
 	{Name: "architecture", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(record.FormatEnum(cmp.Or(v.GetSpec().GetModel().GetArchitecture(), record.X86)))
 	}},
-	{Name: "hypervisor", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatHypervisor(v.GetSpec()))
-	}},
-	{Name: "firmware", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatFirmware(v.GetSpec()))
-	}},
-	{Name: "hardware", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatModel(v.GetSpec().GetModel()))
-	}},
+	vmColumn("hypervisor", formatHypervisor),
+	vmColumn("firmware", formatFirmware),
+	vmColumn("hardware", func(s *argonv1.MachineSpec) string { return formatModel(s.GetModel()) }),
 	{Name: "machine version", Value: func(m *argonv1.Machine) output.Cell {
 		return output.Plain(cmp.Or(m.GetSpec().GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
 	}},
 	{Name: "system UUID", Value: func(v *argonv1.Machine) output.Cell {
-		if !hardware.IsQEMUPC(v.GetSpec().GetModel()) {
+		if !hardware.IsQEMUPC(v.GetSpec().GetModel()) || record.IsSystemContainer(v.GetSpec()) {
 			return output.Plain("")
 		}
 		return output.Plain(v.GetStatus().GetSystemUuid())
@@ -217,6 +220,16 @@ var Details = []output.Column[*argonv1.Machine]{
 		return output.Plain(output.Time(v.GetMeta().GetCreated()))
 	}},
 	output.Text("id", func(v *argonv1.Machine) string { return v.GetMeta().GetId() }),
+}
+
+// vmColumn returns a column that is empty for a system container.
+func vmColumn(name string, format func(*argonv1.MachineSpec) string) output.Column[*argonv1.Machine] {
+	return output.Text(name, func(v *argonv1.Machine) string {
+		if record.IsSystemContainer(v.GetSpec()) {
+			return ""
+		}
+		return format(v.GetSpec())
+	})
 }
 
 func formatNetworks(v *argonv1.Machine) string {

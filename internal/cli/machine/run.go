@@ -58,17 +58,9 @@ The kernel comes from the server that handles the request, which must have one.`
 		req, err = flags.request(cmd, args)
 		return err
 	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		source := imagecmd.AppSource{Source: req.GetSpec().GetImage(), Format: image.AppDisk, Pull: flags.pull, Workload: args[0]}
-		disk, imported, err := source.Resolve(ctx, sess, c)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		res, err := createFromApp(ctx, sess, c, req, imagecmd.AppSource{Format: image.AppDisk, Pull: flags.pull})
 		if err != nil {
-			return err
-		}
-		req.Spec.Image = disk
-		res, err := session.CallWithProgress(ctx, sess, "creating machine "+req.GetMeta().GetName(),
-			c.Resources.CreateResource, client.CreateRequest(req))
-		if err != nil {
-			imagecmd.RemoveUnused(ctx, sess, c, imported)
 			return err
 		}
 		sess.Warn(res.GetWarnings())
@@ -76,6 +68,23 @@ The kernel comes from the server that handles the request, which must have one.`
 	})
 	command.GroupFlags(cmd, runFlagGroups)
 	return cmd
+}
+
+// createFromApp creates a machine whose disk is built from a container image, which is imported if necessary.
+func createFromApp(
+	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, source imagecmd.AppSource,
+) (*argonv1.CreateResourceResponse, error) {
+	source.Source, source.Workload = req.GetSpec().GetImage(), req.GetMeta().GetName()
+	disk, imported, err := source.Resolve(ctx, sess, c)
+	if err != nil {
+		return nil, err
+	}
+	req.Spec.Image = disk
+	res, err := session.CallWithProgress(ctx, sess, "creating machine "+source.Workload, c.Resources.CreateResource, client.CreateRequest(req))
+	if err != nil {
+		imagecmd.RemoveUnused(ctx, sess, c, imported)
+	}
+	return res, err
 }
 
 // defaultRunDisk is the default disk size of a machine created by `argon machine run`, in bytes.

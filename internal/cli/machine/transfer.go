@@ -39,6 +39,9 @@ images, with the boot disk first; an OVA, an XVA, a Proxmox VE backup or an
 Incus export; or a libvirt XML, xl or OVF file with its disks. Their settings
 for vCPUs, memory, firmware, hardware and NICs become the defaults.
 
+A Proxmox VE backup or an Incus export of an LXC container becomes a system
+container. Each setting that is not carried over is listed.
+
 A disk may be in any image format (see "argon image import"). List its
 backing files, parents and extents too, because no other file is read.
 
@@ -50,6 +53,7 @@ all writes stopped, and the machine then replaces the host.`,
   argon machine import db root.vmdk data.vdi --memory 8GiB --cpus 4
   argon machine import web web.xml web.qcow2 base.qcow2 --publish 2222:22
   argon machine import shop vzdump-qemu-100.vma.zst --network office
+  argon machine import dns vzdump-lxc-101.tar.zst --network office
   argon machine start web
   argon machine import old --ssh root@old --disk /dev/sda
   argon machine import old --ssh root@old --last --stop /root/quiet.sh`,
@@ -140,7 +144,7 @@ func importMachine(
 
 func sendFile(stream machineImport, file vmimport.Upload) error {
 	err := stream.Send(&argonv1.ImportMachineRequest{Part: &argonv1.ImportMachineRequest_File_{File: &argonv1.ImportMachineRequest_File{
-		Format: string(file.Format), SizeBytes: uint64(file.Size), Name: file.Name,
+		Format: string(file.Format), SizeBytes: uint64(file.Size), Name: file.Name, RootDir: file.RootDir,
 	}}})
 	if err != nil {
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/p2v"
 	"github.com/argon-cluster/argon/internal/image/vmimport"
+	"google.golang.org/protobuf/proto"
 )
 
 // This file applies an imported machine's original settings, unless flags override them.
@@ -44,6 +45,12 @@ func importFiles(
 	hardware.InheritUUID(s, had.GetSystemUuid())
 	s.StartOrder, s.StartDelay = cmp.Or(s.GetStartOrder(), had.GetStartOrder()), cmp.Or(s.GetStartDelay(), had.GetStartDelay())
 	s.StopTimeout, s.Template = cmp.Or(s.GetStopTimeout(), had.GetStopTimeout()), s.GetTemplate() || had.GetTemplate()
+	if s.Container = had.GetContainer(); s.GetContainer() != nil {
+		limits := cmp.Or(had.GetLimits(), &argonv1.Limits{})
+		proto.Merge(limits, s.GetLimits())
+		limits.CpuPercent = min(limits.GetCpuPercent(), 100*max(s.GetCpus(), 1))
+		s.Limits, s.DiskBytes = limits, had.GetDiskBytes()
+	}
 	if boot := s.GetDirectBoot(); boot != nil {
 		boot.CommandLine = cmp.Or(boot.GetCommandLine(), had.GetDirectBoot().GetCommandLine())
 	}
@@ -53,7 +60,13 @@ func importFiles(
 	}
 	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {
-		nics = append(nics, p2v.NIC{MAC: n.GetMac()})
+		nic := p2v.NIC{MAC: n.GetMac()}
+		for _, text := range n.GetAddresses() {
+			if a, err := netip.ParseAddr(text); err == nil {
+				nic.Addresses = append(nic.Addresses, a)
+			}
+		}
+		nics = append(nics, nic)
 	}
 	if err := keepNICs(ctx, sess, c, s, nics); err != nil {
 		return nil, err

@@ -173,6 +173,9 @@ func (p *plan) volume(st *catalog.State, saved, old *catalogv1.Volume) error {
 		if v.OriginalId = record.OriginalID(saved); saved.GetOwnerMachineId() != "" || p.isCopy() {
 			v.OwnerMachineId = p.workloadID
 		}
+	}
+	switch {
+	case p.to.GetKind() == catalog.KindMachine && !record.IsContainer(p.definition.GetMachine()), saved.GetCheckpointId() != "":
 	case len(v.GetLostRanges()) > 0 && p.spec.GetRestricted(): // Only a cluster admin may have servers mount a damaged file system.
 	case record.Trusted(saved): // The manifest is authentic, so only a server's kernel has written this file system.
 		v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED
@@ -210,7 +213,7 @@ func (p *plan) replaceVolume(st *catalog.State, old, v *catalogv1.Volume) error 
 		return resource.Errorf(resource.ReasonUnsuitable, "volume %s is another kind of device than the volume in the backup", name)
 	case record.IsContainer(user) && !record.Trusted(v):
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"volume %s is mounted by an app, but the volume in the backup is not trusted", name)
+			"volume %s is mounted by a container, but the volume in the backup is not trusted", name)
 	case record.Active(user) && p.to.GetKind() != catalog.KindVolume:
 		return resource.Errorf(resource.ReasonBusy, "%s is still stopping", volumes.DescribeOwner(user))
 	}
@@ -224,8 +227,11 @@ func (p *plan) replaceVolume(st *catalog.State, old, v *catalogv1.Volume) error 
 		if i := slices.Index(m.GetSpec().GetVolumeIds(), old.GetMeta().GetId()); i >= 0 {
 			m.Spec.VolumeIds[i] = v.GetMeta().GetId()
 		}
-		if p.users[id], m.Assignment.ActiveHardware = m, nil; !record.IsContainer(m) {
-			v.Trust, v.OwnerMachineId, v.OriginalId = untrusted, old.GetOwnerMachineId(), cmp.Or(v.GetOriginalId(), record.OriginalID(old))
+		if p.users[id], m.Assignment.ActiveHardware = m, nil; !record.IsInstance(m) {
+			v.OwnerMachineId, v.OriginalId = old.GetOwnerMachineId(), cmp.Or(v.GetOriginalId(), record.OriginalID(old))
+		}
+		if !record.IsContainer(m) {
+			v.Trust = untrusted
 		}
 	}
 	if !record.Trusted(old) {

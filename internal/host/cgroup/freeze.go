@@ -59,9 +59,17 @@ func (g *Group) Runnable() (bool, error) {
 	if err != nil {
 		return false, ignoreNotExist(err)
 	}
-	return slices.ContainsFunc(pids, func(pid int) bool {
-		return slices.ContainsFunc(procstat.Threads(pid), func(s procstat.Stat) bool { return s.State == 'R' })
-	}), nil
+	var threads []procstat.Stat
+	for _, pid := range pids {
+		threads = append(threads, procstat.Threads(pid)...)
+	}
+	delegated, err := g.delegatedThreads()
+	for _, id := range delegated {
+		if s, err := procstat.Thread(id); err == nil { // The thread may have exited.
+			threads = append(threads, s)
+		}
+	}
+	return slices.ContainsFunc(threads, func(s procstat.Stat) bool { return s.State == 'R' }), err
 }
 
 // KillRunnable kills each group that has a runnable thread, or whose threads cannot be listed. In a

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -277,7 +276,7 @@ func (g *Group) Destroy() error {
 
 // remove removes the group's directories and reports whether all are gone.
 func (g *Group) remove() bool {
-	all := true
+	all := g.walkDelegated((*os.Root).Remove) == nil
 	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		err := os.Remove(dir)
 		all = all && (err == nil || errors.Is(err, os.ErrNotExist))
@@ -296,7 +295,8 @@ func (g *Group) empty() bool {
 			return false
 		}
 	}
-	return true
+	threads, err := g.delegatedThreads()
+	return err == nil && !slices.ContainsFunc(threads, isAlive)
 }
 
 // isAlive reports whether a process exists and is not a zombie.
@@ -317,13 +317,7 @@ func readIDs(dir, name string) ([]int, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list cgroup processes: %w", err)
 	}
-	var pids []int
-	for field := range strings.FieldsSeq(string(data)) {
-		if pid, err := strconv.Atoi(field); err == nil && pid > 0 {
-			pids = append(pids, pid)
-		}
-	}
-	return pids, nil
+	return parseIDs(data), nil
 }
 
 func mkdir(dir string) error {

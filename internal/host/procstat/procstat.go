@@ -29,6 +29,9 @@ func (s Stat) Exited() bool { return s.State == 'Z' || s.State == 'X' }
 // or ESRCH.
 func Read(pid int) (Stat, error) { return readFile(fmt.Sprintf("/proc/%d/stat", pid)) }
 
+// Thread is like Read for one thread.
+func Thread(id int) (Stat, error) { return readFile(fmt.Sprintf("/proc/%d/task/%[1]d/stat", id)) }
+
 // Threads returns the status of each thread of a process. It omits threads that cannot be read,
 // normally because they have just exited.
 func Threads(pid int) (threads []Stat) {

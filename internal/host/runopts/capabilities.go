@@ -58,6 +58,9 @@ func CheckDropCapability(name string) error {
 // that is both dropped and added is included.
 func (o *Options) Capabilities() []string {
 	set := slices.Clone(o.AddCapabilities)
+	if o.System { // SYS_BOOT reboots only the PID namespace. The other host capabilities would make systemd start units that fail.
+		set = slices.Concat(set, optionalCapabilities, []string{"SYS_BOOT", "SYS_TTY_CONFIG"})
+	}
 	for _, name := range defaultCapabilities {
 		if !slices.Contains(o.DropCapabilities, name) && !slices.Contains(o.DropCapabilities, AllCapabilities) {
 			set = append(set, name)

@@ -21,6 +21,9 @@ type Options struct {
 	Groups []string `json:"groups,omitempty"`
 	// Init runs the command under an init process that forwards signals and reaps zombies.
 	Init bool `json:"init,omitempty"`
+	// System makes the command the init system of a whole distribution. It gets the capabilities that such a system
+	// needs, and a cgroup subtree. The root file system is the volume that is mounted at "/".
+	System bool `json:"system,omitempty"`
 	// StdinOpen makes reads of standard input block instead of returning EOF.
 	StdinOpen bool `json:"stdin_open,omitempty"`
 	// HostNetwork runs the container in the server's network namespace.

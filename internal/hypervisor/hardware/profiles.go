@@ -257,6 +257,8 @@ func Migratable(s *argonv1.MachineSpec) bool { return MigrationObstacle(s) == ""
 // MigrationObstacle names the devices whose state QEMU cannot save, or returns "" if there are none.
 func MigrationObstacle(s *argonv1.MachineSpec) string {
 	switch m := s.GetModel(); {
+	case record.IsSystemContainer(s):
+		return "processes on the server's kernel"
 	case len(s.GetDevicePools()) > 0:
 		return "passed-through host devices"
 	case !BoardOf(m.GetArchitecture()).Migratable:

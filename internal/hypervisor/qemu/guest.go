@@ -44,7 +44,7 @@ func (h *Hypervisor) newGuest(mon *monitor) *guest {
 		id: mon.id, dir: mon.dir, pid: mon.pid, done: mon.done,
 		log: o.Log, runner: o.Runner, noOutbound: o.NoOutbound, screen: make(chan struct{}, 1),
 		monitor: mon, run: run, migrator: mg,
-		console: serial.New(mon.dir, func(ctx context.Context, path string) (net.Conn, error) { return dial(ctx, path, mon.pid) }, o.Log),
+		console: serial.New(mon.dir, func(ctx context.Context, path string) (serial.Port, error) { return dial(ctx, path, mon.pid) }, o.Log),
 		agent:   &guestAgent{monitor: mon, busy: make(chan struct{}, 1)},
 		saver:   &saver{monitor: mon, run: run, migrator: mg, spoolDir: o.SpoolDir},
 	}

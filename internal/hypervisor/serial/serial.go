@@ -10,7 +10,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"sync"
@@ -50,8 +49,14 @@ func ReadLog(dir string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, maxLogBytes))
 }
 
-// A Dialer connects to the Unix socket at path.
-type Dialer func(ctx context.Context, path string) (net.Conn, error)
+// Port is a connection to a guest's serial port.
+type Port interface {
+	io.ReadWriteCloser
+	SetWriteDeadline(time.Time) error
+}
+
+// A Dialer connects to a guest's serial port, for example through the Unix socket at path.
+type Dialer func(ctx context.Context, path string) (Port, error)
 
 // Console multiplexes a guest's serial port, which accepts only one client. It keeps
 // recent output and serves it to any number of readers. It is safe for concurrent use.
@@ -61,7 +66,7 @@ type Console struct {
 	log  *slog.Logger
 
 	mu       sync.Mutex
-	conn     net.Conn // nil while disconnected
+	conn     Port // nil while disconnected
 	history  []byte
 	logBytes int // approximate size of the log file in bytes
 	readers  map[*reader]bool

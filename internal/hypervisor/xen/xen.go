@@ -289,7 +289,7 @@ func (h *Hypervisor) newGuest(spec hypervisor.Spec, pid int) *guest {
 // expose starts to follow a guest's console and exit, and returns the guest with the optional
 // interfaces of its mode.
 func (h *Hypervisor) expose(g *guest) hypervisor.Guest {
-	g.console = serial.New(g.dir, nofollow.Dial, h.opts.Log)
+	g.console = serial.New(g.dir, func(ctx context.Context, path string) (serial.Port, error) { return nofollow.Dial(ctx, path) }, h.opts.Log)
 	h.wg.Go(func() {
 		g.console.Run(h.ctx, g.exited)
 		if h.ctx.Err() == nil && h.awaitDestroyed(h.ctx, g.id) == nil {

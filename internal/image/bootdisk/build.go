@@ -123,7 +123,7 @@ const perFile = 8192
 func filesystemSize(tree string) (int64, error) {
 	size := int64(0)
 	linked := map[uint64]bool{} // by inode number
-	err := filepath.WalkDir(tree, func(_ string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(tree, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -138,8 +138,9 @@ func filesystemSize(tree string) (int64, error) {
 			}
 			linked[stat.Ino] = true
 		}
-		size += about.Size()
-		return nil
+		data, err := dataBytes(name, about)
+		size += data
+		return err
 	})
 	if err != nil {
 		return 0, fmt.Errorf("measure image files: %w", err)

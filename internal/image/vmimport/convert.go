@@ -73,6 +73,8 @@ func (m *Machine) parse(req *argonv1.ConvertMachineDefinitionRequest) (disks []*
 			disks = append(disks, &definedDisk{Source: name})
 		}
 		return disks, nil
+	case argonv1.DefinitionFormat_DEFINITION_FORMAT_PROXMOX_CONTAINER:
+		return nil, m.readProxmoxContainer(string(text))
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_XL:
 		return m.readXL(string(text))
 	case argonv1.DefinitionFormat_DEFINITION_FORMAT_XVA:

@@ -14,8 +14,10 @@ import (
 	"github.com/dustin/go-humanize"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/parselimit"
 	"github.com/argon-cluster/argon/internal/image"
+	"github.com/argon-cluster/argon/internal/image/vmimport/chain"
 )
 
 // This file reads machines exported by `incus export` and `lxc export`.
@@ -23,7 +25,7 @@ import (
 // incusFolder is the directory that contains all of the archive's files.
 const incusFolder = "backup/"
 
-func (m *Machine) incus(ctx context.Context, from io.Reader) error {
+func (m *Machine) incus(ctx context.Context, f *chain.File, from io.Reader) error {
 	for archive := tar.NewReader(from); ; {
 		h, err := archive.Next()
 		switch {
@@ -36,6 +38,10 @@ func (m *Machine) incus(ctx context.Context, from io.Reader) error {
 			return fmt.Errorf("the export is damaged or truncated: %w", err)
 		case h.Name == incusFolder+"index.yaml":
 			_, err = m.convert(argonv1.DefinitionFormat_DEFINITION_FORMAT_INCUS, archive, nil)
+			if err == nil && record.IsSystemContainer(m.Spec) {
+				m.addRootArchive(f, incusFolder+"container/rootfs")
+				return nil
+			}
 		case h.Name == incusFolder+"virtual-machine.img":
 			err = m.unpackIncusDisk(ctx, archive)
 		}
@@ -67,18 +73,25 @@ func (m *Machine) readIncusIndex(from io.Reader) error {
 	var index struct {
 		Type      string
 		Optimized bool
+		Snapshots []string
 		Config    struct{ Container, Instance *incusInstance }
 	}
 	text, err := io.ReadAll(from)
 	switch err := cmp.Or(err, parselimit.UnmarshalYAML(text, &index)); {
 	case err != nil:
 		return fmt.Errorf("parse export index: %w", err)
-	case index.Type != "virtual-machine":
-		return errors.New("the export is not a virtual machine: for containers, see `argon app`")
+	case index.Type != "virtual-machine" && index.Type != "container":
+		return errors.New("the export is neither a virtual machine nor a container")
 	case index.Optimized:
 		return errors.New("the export is specific to its storage driver: export it without --optimized-storage")
 	}
 	instance := cmp.Or(index.Config.Container, index.Config.Instance, &incusInstance{})
+	if len(index.Snapshots) > 0 {
+		m.note("the snapshots are not imported")
+	}
+	if index.Type == "container" {
+		return m.applyIncusContainer(instance)
+	}
 	m.applyIncus(instance)
 	return m.applyArchitecture(instance.Architecture)
 }

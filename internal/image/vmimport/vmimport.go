@@ -1,5 +1,5 @@
-// Package vmimport reads machines in other products' formats: libvirt XML, Proxmox VE backups,
-// Incus and LXD exports, xl configurations, XVA exports, an OVF with its files, and disks
+// Package vmimport reads machines in other products' formats: libvirt XML, Proxmox VE backups and
+// Incus or LXD exports of VMs and containers, xl configurations, XVA exports, an OVF with its files, and disks
 // that span several files.
 //
 // Each product has one source file, which extracts the machine's configuration and turns its disks
@@ -8,6 +8,7 @@
 package vmimport
 
 import (
+	"archive/tar"
 	"bufio"
 	"bytes"
 	"context"
@@ -16,6 +17,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -49,6 +51,8 @@ type Upload struct {
 	// Format is empty if the server should detect it. Size is in bytes, or 0 if unknown.
 	Format image.Format
 	Size   int64
+	// RootDir is the directory in a system container's archive that is the root file system.
+	RootDir string
 	// Write writes the whole file.
 	Write func(io.Writer) error
 }
@@ -149,11 +153,13 @@ func (m *Machine) archive(ctx context.Context, f *chain.File) (is bool, err erro
 	}
 	buffered := bufio.NewReaderSize(from, 1<<20)
 	var unpack func(context.Context, io.Reader) error
-	switch head, _ := buffered.Peek(512); {
+	switch head, _ := buffered.Peek(4096); { // A PAX header may precede the first entry of a tar archive.
 	case bytes.HasPrefix(head, []byte(vma.Magic)):
 		unpack = m.proxmox
-	case bytes.HasPrefix(head, []byte(incusFolder)):
-		unpack = m.incus
+	case strings.HasPrefix(firstEntry(head), incusFolder):
+		unpack = func(ctx context.Context, from io.Reader) error { return m.incus(ctx, f, from) }
+	case firstEntry(head) == proxmoxContainerConfig:
+		return true, m.proxmoxContainer(f, buffered)
 	case bytes.HasPrefix(head, []byte(xvaMetadata+"\x00")):
 		unpack = m.xva
 	default:
@@ -165,9 +171,22 @@ func (m *Machine) archive(ctx context.Context, f *chain.File) (is bool, err erro
 
 func content(f *chain.File) io.Reader { return io.NewSectionReader(f, 0, f.Size()) }
 
+func unchanged(f *chain.File) Upload {
+	return Upload{Name: f.Name(), Size: f.Size(), Write: func(w io.Writer) error { _, err := io.Copy(w, content(f)); return err }}
+}
+
+// firstEntry returns the clean name of the first entry of a tar archive, or "".
+func firstEntry(head []byte) string {
+	h, err := tar.NewReader(bytes.NewReader(head)).Next()
+	if err != nil {
+		return ""
+	}
+	return strings.TrimPrefix(h.Name, "./")
+}
+
 func (m *Machine) addDisk(ctx context.Context, d *chain.Disk) error {
 	if d.SelfContained() {
-		u := Upload{Name: d.Name(), Size: d.Size(), Write: func(w io.Writer) error { _, err := io.Copy(w, content(d.File)); return err }}
+		u := unchanged(d.File)
 		if d.Raw {
 			u.Format = image.Raw
 		}

@@ -138,7 +138,7 @@ func Publications(st *catalog.State) []network.Publication {
 				Project:   m.GetMeta().GetProject(),
 				ServerID:  m.GetAssignment().GetServerId(),
 				Placement: m.GetAssignment().GetEpoch(),
-				Unhealthy: record.IsContainer(m) && (!record.Healthy(m) || !record.ToRun(m) || m.GetInstanceOf().GetWithdrawn() != nil),
+				Unhealthy: record.IsInstance(m) && (!record.Healthy(m) || !record.ToRun(m) || m.GetInstanceOf().GetWithdrawn() != nil),
 				Starting:  starting(m),
 			})
 		}
@@ -151,7 +151,7 @@ func starting(m *catalogv1.Machine) bool {
 	s := m.GetStatus()
 	failed := s.GetState() == argonv1.MachineState_MACHINE_STATE_FAILED || s.GetBeforeLoss() != nil ||
 		s.GetUnhealthy() && s.GetReason() != ""
-	return record.IsContainer(m) && record.ToRun(m) && m.GetAssignment().GetServerId() != "" && !record.Healthy(m) && !failed
+	return record.IsInstance(m) && record.ToRun(m) && m.GetAssignment().GetServerId() != "" && !record.Healthy(m) && !failed
 }
 
 // Closed tracks the published ports that a server currently cannot open. It is safe for concurrent

@@ -55,7 +55,7 @@ func machineProgress(st *catalog.State, m *catalogv1.Machine, s *argonv1.Machine
 // MachineSpec returns a copy of a machine's spec as clients write it, with IDs in its references.
 func MachineSpec(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineSpec {
 	s := cmp.Or(proto.CloneOf(m.GetSpec()), &argonv1.MachineSpec{})
-	if record.IsContainer(m) {
+	if record.IsInstance(m) {
 		return s
 	}
 	s.CloudInit, s.VolumeIds, s.Stopped, s.MachineVersion = nil, nil, !record.ToRun(m), m.GetMachineVersion()

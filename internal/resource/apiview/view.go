@@ -35,7 +35,7 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 	for m := range st.MachinesOn(id) {
 		switch {
 		case m.GetAssignment().GetServerId() != id:
-		case record.IsContainer(m):
+		case record.IsInstance(m):
 			v.Instances++
 		default:
 			v.Machines++

@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"net/netip"
 	"path"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/host/signals"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -34,8 +33,6 @@ var (
 	// dnsName allows underscores, as Docker does.
 	dnsName   = regexp.MustCompile(`^\w[\w-]*(\.\w[\w-]*)*\.?$`)
 	dnsOption = regexp.MustCompile(`^[a-z][a-z0-9_-]{0,31}(:\d{1,5})?$`)
-	// accountName matches the name or number of a user or group.
-	accountName = regexp.MustCompile(`^\w[\w.@$-]{0,63}$`)
 )
 
 // checkRunOptions validates an app's runtime options.
@@ -46,7 +43,7 @@ func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 		checkEach(c.GetSecrets(), func(use *argonv1.SecretRef) error { return checkWritableSecret(s, use) }),
 		checkEach(c.GetCapabilities(), runopts.CheckAddCapability),
 		checkEach(c.GetDropCapabilities(), runopts.CheckDropCapability),
-		checkEach(c.GetAdditionalGroups(), func(g string) error { return checkAccount("group", g) }),
+		checkEach(c.GetAdditionalGroups(), func(g string) error { return machines.CheckAccount("group", g) }),
 		checkEach(c.GetTmpfs(), checkTmpfs),
 		checkEach(c.GetUlimits(), checkUlimit), checkUnique("ulimits", c.GetUlimits(), (*argonv1.Ulimit).GetName),
 		checkEach(c.GetDevices(), checkDevice), checkUnique("devices", c.GetDevices(), deviceTarget),
@@ -85,21 +82,7 @@ func checkProcess(c *argonv1.Container) error {
 	if command := c.GetCommand(); len(command) > 1 && command[0] == "" {
 		return errors.New("the command's executable is empty")
 	}
-	return checkUser(c.GetUser())
-}
-
-// checkUser validates USER[:GROUP], in which either part may be empty.
-func checkUser(text string) error {
-	user, group, _ := strings.Cut(text, ":")
-	return cmp.Or(checkAccount("user", cmp.Or(user, "0")), checkAccount("group", cmp.Or(group, "0")))
-}
-
-func checkAccount(kind, name string) error {
-	id, _ := strconv.ParseUint(name, 10, 64) // zero for a name
-	if !accountName.MatchString(name) || id > math.MaxInt32 {
-		return fmt.Errorf("invalid %s %.40q (want a name, or a number up to %d)", kind, name, math.MaxInt32)
-	}
-	return nil
+	return machines.CheckUser(c.GetUser())
 }
 
 // checkShareIsolation rejects the options that are unsafe in a container with shares. Its root is

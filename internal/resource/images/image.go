@@ -147,7 +147,7 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 		return nil, resource.Invalidf("image %s: invalid SHA-256 checksum %q (want 64 hexadecimal digits)",
 			header.GetName(), header.GetSha256())
 	}
-	if f := image.Format(header.GetFormat()); header.GetAutomatic() && f != image.App && f != image.AppDisk {
+	if header.GetAutomatic() && !image.Format(header.GetFormat()).IsBuilt() {
 		return nil, resource.Invalidf("image %s: only app images can be garbage-collected automatically", header.GetName())
 	}
 	if header.GetSizeBytes() > image.MaxSize {

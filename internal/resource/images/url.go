@@ -54,7 +54,7 @@ func (s Service) EnsureURL(
 
 // findCloudImage resolves the name that an import has in place of a URL.
 func findCloudImage(st *catalog.State, header *argonv1.ImportImageRequest_Header) (*argonv1.CloudImage, error) {
-	if f := image.Format(header.GetFormat()); f == image.App || f == image.AppDisk || f.IsBootFile() {
+	if f := image.Format(header.GetFormat()); f.IsBuilt() || f.IsBootFile() {
 		return nil, resource.Invalidf("image %s: %s would be a cloud image, which is a disk", header.GetName(), header.GetUrl())
 	}
 	architectures := record.ComputeArchitectures(st.Servers.Values())

@@ -71,7 +71,11 @@ func checkMachine(s subject, m *catalogv1.Machine) {
 		checkWorkload(s, m)
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
-		s.needs(catalog.KindVolume, id, s.st.Owns(s.st.Volumes.Get(id)))
+		v := s.st.Volumes.Get(id)
+		s.needs(catalog.KindVolume, id, s.st.Owns(v))
+		if v.GetTrust() == argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED && !record.IsContainer(m) {
+			s.validate(fmt.Errorf("the machine can write to volume %s, which servers may mount", v.GetMeta().GetName()))
+		}
 	}
 	id := m.GetRun().GetResume().GetCheckpointId()
 	s.needs(catalog.KindCheckpoint, id, s.st.Checkpoints.Has(id))

@@ -25,6 +25,9 @@ func (s Service) CheckpointForBackup(ctx context.Context, machine, jobID string)
 // is the stopped machine that m replaces, or nil. The state must already have m's volumes.
 func PlanRestore(ctx context.Context, w standard.Write, old, m *catalogv1.Machine) error {
 	s := m.GetSpec()
+	if m.GetKind() != kindOf(s) {
+		return kindChangeError(subject(m))
+	}
 	if err := planNICs(w.State, m); err != nil {
 		return err
 	}

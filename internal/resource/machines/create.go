@@ -41,6 +41,9 @@ func setDefaults(st *catalog.State, m *catalogv1.Machine) error {
 	}
 	applyHints(s, i.GetHints())
 	setDefaultArchitecture(st, s, i)
+	if err := checkRootDisk(st, m); err != nil {
+		return err
+	}
 	switch {
 	case i.GetSourceFormat() != string(image.AppDisk):
 	case s.GetMemoryBytes() > 0 && s.GetMemoryBytes() < bootdisk.MinMemory:
@@ -162,7 +165,7 @@ func planVolumes(w standard.Write, m *catalogv1.Machine, want *argonv1.MachineSp
 	if want.GetImage() != "" || len(listed) == 0 { // Without an image, the disk is empty, for an installation from a CD.
 		disk, err = volumes.PlanCreate(w.Env, w.State, w.Txn, volumes.CreateOptions{
 			Name: m.GetMeta().GetName(), Size: want.GetDiskBytes(), Replicas: want.GetReplicas(), Image: want.GetImage(),
-			Storage: want.GetStorage(), Machine: m.GetMeta().GetId(),
+			Storage: want.GetStorage(), Machine: m.GetMeta().GetId(), SystemContainer: record.IsContainer(m),
 		})
 		if err != nil {
 			return err
@@ -189,7 +192,7 @@ func New(meta *argonv1.Meta, spec *argonv1.MachineSpec, stopped bool, now time.T
 		desired, state = argonv1.DesiredState_DESIRED_STATE_STOPPED, argonv1.MachineState_MACHINE_STATE_STOPPED
 	}
 	return &catalogv1.Machine{
-		Meta: meta, Kind: record.KindVM, Spec: storedSpec(spec), Assignment: &catalogv1.Assignment{},
+		Meta: meta, Kind: kindOf(spec), Spec: storedSpec(spec), Assignment: &catalogv1.Assignment{},
 		Run:    &catalogv1.MachineRun{Desired: desired, GenerationId: catalog.NewGeneration()},
 		Status: &catalogv1.MachineStatus{State: state, Since: timestamppb.New(now)},
 	}

@@ -28,7 +28,7 @@ func rules(imported bool) standard.Kind {
 		Derive: func(st *catalog.State, m *catalogv1.Machine) proto.Message { return apiview.MachineSpec(st, m) },
 		Check:  checkRequest,
 		Validate: func(m *catalogv1.Machine) error {
-			if record.IsContainer(m) { // The rules of its app apply.
+			if record.IsInstance(m) { // The rules of its app apply.
 				return nil
 			}
 			return checkSpec(m.GetMeta().GetName(), m.GetSpec())
@@ -39,7 +39,7 @@ func rules(imported bool) standard.Kind {
 			}
 			return planUpdate(ctx, w, old, m)
 		},
-		Plan: plan, Delete: planDeletion, Unlisted: record.IsContainer, View: apiview.Machine,
+		Plan: plan, Delete: planDeletion, Unlisted: record.IsInstance, View: apiview.Machine,
 	}
 }
 
@@ -52,7 +52,7 @@ func checkRequest(ctx context.Context, w standard.Write, old, m *catalogv1.Machi
 		return setDefaults(w.State, m)
 	}
 	keepSettings(w, old, m)
-	if s := m.GetSpec(); !record.IsContainer(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
+	if s := m.GetSpec(); !record.IsInstance(old) && (s.GetCpus() == 0 || s.GetMemoryBytes() == 0) {
 		return checkSpec(m.GetMeta().GetName(), s) // This refuses 0, which the default would replace.
 	}
 	return rejectInstance(old)

@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/standard"
@@ -29,18 +30,20 @@ func planMachineApp(w standard.Write, m *catalogv1.Machine, want *argonv1.Machin
 	}
 	i, _ := resource.ByName(&w.State.Images, want.GetImage())
 	switch {
-	case i.GetSourceFormat() != string(image.AppDisk) || c == nil:
+	case i.GetSourceFormat() != string(image.AppDisk) && !c.GetSystem() || c == nil:
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s: app settings and volume mounts require a machine created from an app image", is).
 			Suggest(resource.Remedy(resource.ActionRunAppImage, "machine", ""))
-	case len(m.GetSpec().GetVolumeIds()) > 0:
+	case len(m.GetSpec().GetVolumeIds()) > 0 && !c.GetSystem():
 		return resource.Invalidf("%s: volumes of a machine that runs an app must be specified with mount paths", is)
 	case len(appplan.DistinctVolumes(want.GetVolumes())) < len(want.GetVolumes()):
 		return resource.Invalidf("%s: duplicate volume: a machine can mount each volume only once", is)
 	case m.GetSpec().GetCloudInit() != nil:
 		return resource.Invalidf("%s: a machine that runs an app does not support cloud-init", is)
 	}
-	m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // carries the app configuration to the guest
+	if !c.GetSystem() {
+		m.Spec.CloudInit = &argonv1.CloudInit{Revision: 1} // carries the app configuration to the guest
+	}
 	if err := CheckMounts(is, want.GetVolumes()); err != nil {
 		return err
 	}
@@ -75,6 +78,9 @@ func attachOrCreate(w standard.Write, m *catalogv1.Machine, v *argonv1.AppVolume
 // checkMachineApp validates the configuration of the app that a machine runs.
 func checkMachineApp(st *catalog.State, m *catalogv1.Machine) error {
 	c, is := m.GetSpec().GetContainer(), subject(m)
+	if c.GetSystem() { // See checkSystemSpec.
+		return nil
+	}
 	only := &argonv1.Container{
 		Command: c.GetCommand(), Arguments: c.GetArguments(), Environment: c.GetEnvironment(),
 		User: c.GetUser(), WorkDir: c.GetWorkDir(), Mounts: c.GetMounts(), Secrets: c.GetSecrets(),
@@ -105,6 +111,9 @@ func checkSameMounts(is resource.Object, had, want *argonv1.MachineSpec) error {
 		b = proto.CloneOf(b)
 		b.SizeBytes, b.Replicas = a.GetSizeBytes(), a.GetReplicas()
 		return proto.Equal(a, b)
+	}
+	if record.IsSystemContainer(had) != record.IsSystemContainer(want) {
+		return kindChangeError(is)
 	}
 	if (had.GetContainer() == nil) != (want.GetContainer() == nil) || !schema.EqualAt(had, want, "container.mounts") ||
 		!slices.EqualFunc(had.GetVolumes(), want.GetVolumes(), same) {

@@ -26,7 +26,7 @@ func rejectInstance(m *catalogv1.Machine) error {
 	return nil
 }
 
-// virtualMachine returns the named machine, or an error if it is an app instance.
+// virtualMachine returns the named machine, which may be a system container, or an error if it is an app instance.
 func virtualMachine(st *catalog.State, name string) (*catalogv1.Machine, error) {
 	m, ok := resource.ByName(&st.Machines, name)
 	if !ok {
@@ -41,6 +41,9 @@ func RejectMachineSettings(_ *catalog.State, app *catalogv1.App) error {
 	spec, is := app.GetSpec().GetTemplate(), resource.Object{Kind: "app", Name: app.GetMeta().GetName()}
 	if len(spec.GetVolumeIds()) > 0 || len(spec.GetContainer().GetMounts()) > 0 {
 		return resource.Invalidf("%s: volumeIds and mounts cannot be set: list volumes in spec.volumes", is)
+	}
+	if c := spec.GetContainer(); c.GetSystem() || c.GetOwnNetworkConfig() {
+		return resource.Invalidf("%s: system and ownNetworkConfig apply only to machines", is)
 	}
 	m := spec.ProtoReflect()
 	for _, field := range schema.Fields(&catalogv1.Machine{}, schema.IsVMOnly) {

@@ -23,7 +23,7 @@ func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequ
 			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", is)
 		}
 		m.Run.Paused = true
-		return nil
+		return rejectSystemContainer(m, "pausing")
 	})
 	if err != nil {
 		return nil, err

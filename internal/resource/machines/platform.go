@@ -42,6 +42,9 @@ func setDefaultArchitecture(st *catalog.State, s *argonv1.MachineSpec, disk *cat
 // the machine needs.
 func checkPlatform(m *catalogv1.Machine, hasFloppy bool) error {
 	s, name := m.GetSpec(), m.GetMeta().GetName()
+	if record.IsContainer(m) {
+		return nil
+	}
 	if err := hardware.CheckPlatform(s); err != nil {
 		return resource.Invalidf("machine %s: %w", name, err)
 	}
@@ -59,6 +62,9 @@ func checkPlatform(m *catalogv1.Machine, hasFloppy bool) error {
 
 // checkBootOnce returns an error if a machine's platform cannot boot from the given device.
 func checkBootOnce(s *argonv1.MachineSpec, device argonv1.BootFrom) error {
+	if record.IsSystemContainer(s) {
+		return errors.New("a system container cannot boot from a device")
+	}
 	if s.GetDirectBoot() != nil {
 		return errors.New("a machine with direct kernel boot cannot boot from a device")
 	}
@@ -142,7 +148,8 @@ func checkBootImages(st *catalog.State, m *catalogv1.Machine) error {
 // its disks and media. The disk bus may impose further limits.
 func acceptsDevices(m *catalogv1.Machine, nics, storage bool) bool {
 	model := m.GetSpec().GetModel()
-	if m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && hardware.XenMode(model) == hardware.XenHVM {
+	isHVM := m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN && hardware.XenMode(model) == hardware.XenHVM
+	if isHVM || record.IsContainer(m) {
 		return !nics && !storage
 	}
 	return !nics || hardware.BoardOf(model.GetArchitecture()).Hotplug

@@ -147,6 +147,8 @@ func (u update) diskChanges() (d diskChanges, _ error) {
 func (u update) setDisks(d diskChanges) error {
 	m, is := u.m, subject(u.old)
 	switch disks, places := len(onlyDisks(u.State, d.order))+len(d.create), hardware.MaxDisks(m.GetSpec().GetModel()); {
+	case record.IsContainer(m) && (d.plugs() || d.reorders):
+		return rejectSystemContainer(m, "attaching or detaching disks")
 	case len(m.GetSpec().GetContainer().GetMounts()) > 0 && (len(d.detach) > 0 || d.reorders):
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s: the app's volume mounts cannot be changed after creation: create another machine with the same volumes", is)
@@ -226,7 +228,9 @@ func attach(w standard.Write, m *catalogv1.Machine, v *catalogv1.Volume) error {
 			subject(m), resource.ServerName(st, at), v.GetMeta().GetName(), resource.ServerName(st, home))
 	}
 	v = proto.CloneOf(v)
-	v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED
+	if err := admitVolume(m, v); err != nil {
+		return err
+	}
 	w.Txn.Put(v) // This conflicts with a concurrent claim or removal.
 	m.Spec.VolumeIds = append(m.Spec.VolumeIds, id)
 	return nil
@@ -253,7 +257,7 @@ func createDisk(w standard.Write, m *catalogv1.Machine, want volumes.CreateOptio
 	if err := resource.CheckName("volume", want.Name); err != nil {
 		return err
 	}
-	want.Untrusted = true
+	want.Untrusted, want.SystemContainer = true, record.IsContainer(m)
 	v, err := volumes.PlanCreate(w.Env, w.State, w.Txn, want)
 	if err != nil {
 		return err

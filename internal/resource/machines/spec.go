@@ -29,10 +29,13 @@ const minMemory = 16 * resource.MiB
 // CompleteSpec fills in the defaults for a new machine that do not depend on the catalog.
 func CompleteSpec(s *argonv1.MachineSpec) {
 	schema.SetDefaults(s)
-	if hardware.SecureBoot(s.GetModel()) || hardware.BoardOf(s.GetModel().GetArchitecture()).UEFI() {
+	switch {
+	case record.IsSystemContainer(s):
+	case hardware.SecureBoot(s.GetModel()) || hardware.BoardOf(s.GetModel().GetArchitecture()).UEFI():
 		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_UEFI)
+	default:
+		s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
 	}
-	s.Firmware = cmp.Or(s.GetFirmware(), argonv1.Firmware_FIRMWARE_BIOS)
 	schema.OmitEmpty(s)
 	if len(s.GetNetworks()) == 0 {
 		s.Networks = []*argonv1.NetworkInterface{{}}
@@ -65,7 +68,7 @@ func checkSpec(name string, s *argonv1.MachineSpec) error {
 		return resource.Invalidf("machine %s: checkpoints are not supported with %s: disable periodic checkpoints, or use other hardware",
 			name, hardware.MigrationObstacle(s))
 	}
-	if err := checkScheduling(name, s); err != nil {
+	if err := cmp.Or(checkSystemSpec(name, s), checkScheduling(name, s)); err != nil {
 		return err
 	}
 	if err := checkHardware(s); err != nil {

@@ -95,7 +95,7 @@ func checkImport(ctx context.Context, env *resource.Env, req *argonv1.Machine) e
 		return err
 	}
 	_, err = volumes.CheckReplicas(req.GetMeta().GetName(), req.GetSpec().GetReplicas())
-	return err
+	return cmp.Or(err, checkSystemSpec(req.GetMeta().GetName(), req.GetSpec()))
 }
 
 // receiveDisks receives all files. The caller must close the results, even on error. The machine
@@ -118,14 +118,14 @@ func receiveDisks(
 		if file.GetSha256() != "" && !images.SHA256Pattern.MatchString(file.GetSha256()) {
 			return given, resource.Invalidf("invalid SHA-256 checksum %q (want 64 hexadecimal digits)", file.GetSha256())
 		}
-		g, err := env.Images.Receive(ctx, image.Request{
-			Data: in, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(),
-			Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
-		}, report)
+		g, err := receiveFile(ctx, env, req.GetSpec(), file, in, report)
 		if err != nil {
 			return given, fmt.Errorf("%s: %w", file.GetName(), err)
 		}
 		given = append(given, g)
+		if len(given) > 1 && record.IsSystemContainer(req.GetSpec()) {
+			return given, resource.Invalidf("a system container is imported from one archive")
+		}
 		if disks += len(g.Disks()); disks > resource.MaxDisks {
 			return given, resource.Invalidf("too many disks: %d (limit %d)", disks, resource.MaxDisks)
 		}
@@ -141,6 +141,23 @@ func receiveDisks(
 		return given, resource.Invalidf("at least one disk is required")
 	}
 	return given, nil
+}
+
+// receiveFile receives one file. The disk of a system container is always built here, because servers will mount it.
+func receiveFile(
+	ctx context.Context, env *resource.Env, s *argonv1.MachineSpec, file *argonv1.ImportMachineRequest_File, data io.Reader,
+	report func(image.Progress),
+) (*image.Received, error) {
+	r := image.Request{
+		Data: data, Format: image.Format(file.GetFormat()), SHA256: file.GetSha256(), Size: int64(min(file.GetSizeBytes(), image.MaxSize)),
+	}
+	switch system := record.IsSystemContainer(s); {
+	case system && r.Format == "":
+		return env.Images.ReceiveRoot(ctx, r, image.Root{Dir: file.GetRootDir(), MinBytes: int64(min(s.GetDiskBytes(), image.MaxSize))}, report)
+	case system || file.GetRootDir() != "":
+		return nil, resource.Invalidf("a system container's archive has no format, and no other file has a root directory")
+	}
+	return env.Images.Receive(ctx, r, report)
 }
 
 // inheritNICs gives an imported machine the NICs that it had on its source system, unless the
@@ -214,7 +231,7 @@ func createImportedMachine(
 	}
 	warnings := resource.PlainHints(networks.ClearDuplicateMACs(st, req.GetSpec().GetNetworks()))
 	warnings = append(warnings, resource.PlainHints(clearDuplicateUUID(st, req.GetSpec()))...)
-	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) {
+	if m := req.GetSpec().GetModel(); proto.Equal(m, given[0].Model) || record.IsSystemContainer(req.GetSpec()) {
 		warnings = append(warnings, resource.PlainHints(given[0].Notes)...)
 	}
 	disks, err := createVolumes(ctx, env, req, given)
@@ -224,7 +241,8 @@ func createImportedMachine(
 				return err
 			}
 			report(image.Progress{Phase: "checking"})
-			if model := req.GetSpec().GetModel(); hardware.IsQEMUPC(model) { // The check knows no other board.
+			// The check knows no other board.
+			if model := req.GetSpec().GetModel(); hardware.IsQEMUPC(model) && !record.IsSystemContainer(req.GetSpec()) {
 				warnings = append(warnings, env.BootChecker.Check(ctx, req.GetMeta().GetName(), hardware.Bus(model), uris)...)
 			}
 			return nil
@@ -263,6 +281,7 @@ func createVolumes(
 				want := volumes.CreateOptions{
 					Name: name, Size: volumes.RoundUpMiB(uint64(size)), Replicas: req.GetSpec().GetReplicas(),
 					Storage: req.GetSpec().GetStorage(), Untrusted: true, TemporaryFor: run,
+					SystemContainer: record.IsSystemContainer(req.GetSpec()),
 				}
 				v, err := volumes.PlanCreate(env, st, txn, want)
 				if err != nil {
@@ -346,6 +365,9 @@ func (s Service) ExportMachine(
 	m, err := virtualMachine(st, name)
 	if err != nil {
 		return err
+	}
+	if image.Format(req.GetFormat()) == image.OVA && record.IsContainer(m) {
+		return rejectSystemContainer(m, "the format ova")
 	}
 	if record.Active(m) {
 		return resource.Errorf(resource.ReasonRunning,

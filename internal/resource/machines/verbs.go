@@ -27,6 +27,9 @@ func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequ
 	if err != nil {
 		return nil, err
 	}
+	if err := rejectSystemContainer(m, "a reset; restart it with --force"); err != nil {
+		return nil, err
+	}
 	if isPaused(m) {
 		return nil, pausedError(m)
 	}
@@ -167,7 +170,7 @@ func planCopy(
 		}
 		v, err := volumes.PlanCreate(env, from, txn, volumes.CreateOptions{
 			Name: clonedDiskName(name, i), Replicas: parent.GetDesiredReplicas(), Machine: m.GetMeta().GetId(),
-			Parent: parent.GetMeta().GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(),
+			Parent: parent.GetMeta().GetName(), Snapshot: snapshot, Flatten: !req.GetLinked(), SystemContainer: record.IsContainer(m),
 		})
 		if err != nil {
 			return nil, err

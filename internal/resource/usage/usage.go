@@ -56,7 +56,7 @@ func workloadViews(st *catalog.State, visible func(project string) bool) (views 
 			continue
 		}
 		kind := "machine"
-		if record.IsContainer(m) {
+		if record.IsInstance(m) {
 			kind = "instance"
 		}
 		views = append(views, &argonv1.UsageView{

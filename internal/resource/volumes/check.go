@@ -65,7 +65,7 @@ func CheckFree(st *catalog.State, v *catalogv1.Volume, what string) error {
 			return resource.Errorf(resource.ReasonInUse, "%s: %s holds the files of share %s",
 				what, resource.Object{Kind: "volume", Name: name}, other)
 		}
-		if record.IsContainer(m) {
+		if record.IsInstance(m) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: %s is used by %s: remove the app first, or update it without the volume",
 				what, resource.Object{Kind: "volume", Name: name}, DescribeOwner(m))

@@ -107,7 +107,7 @@ func checkRename(st *catalog.State, v *catalogv1.Volume, to string) error {
 	switch {
 	case to == v.GetMeta().GetName():
 		return nil
-	case record.IsContainer(MachineUsing(st, v)):
+	case record.IsInstance(MachineUsing(st, v)):
 		return CheckFree(st, v, what)
 	}
 	return cmp.Or(CheckNotInternal(st, v, what), resource.CheckRenamable(st, catalog.KindVolume, v.GetMeta()),

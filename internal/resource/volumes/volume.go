@@ -62,6 +62,9 @@ type CreateOptions struct {
 	// The trust field is set if the operator allows servers to mount the clone for containers. The
 	// Untrusted field is set if an import or a machine is about to write to the volume.
 	trust, Untrusted bool
+	// SystemContainer is set if the volume's machine is a system container. Its server mounts the volume, so the machine
+	// never writes the blocks. Unless the volume is a clone, nothing but a root disk that a server built may fill it.
+	SystemContainer bool
 	// Flatten makes a clone copy its base in the background.
 	Flatten bool
 	// TemporaryFor identifies the daemon process that is importing data into the volume. It is nil

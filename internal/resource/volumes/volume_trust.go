@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
@@ -55,12 +56,17 @@ func initialTrust(st *catalog.State, want CreateOptions) (argonv1.VolumeTrust, e
 		return 0, resource.Invalidf("volume %s: trust applies only to a clone of an image or a snapshot; "+
 			"an empty volume is trusted already",
 			want.Name)
-	case want.trust:
+	case want.SystemContainer && (!isClone || record.Trusted(parent)) && (want.Image == "" || IsRootDisk(st, want.Image)), want.trust:
 		return argonv1.VolumeTrust_VOLUME_TRUST_TRUSTED, nil
 	case want.Image != "", want.Machine != "", want.Untrusted, isClone && !record.Trusted(parent):
 		return untrusted, nil
 	}
 	return argonv1.VolumeTrust_VOLUME_TRUST_UNSPECIFIED, nil
+}
+
+// IsRootDisk reports whether the named image is a file system that a server has built for system containers.
+func IsRootDisk(st *catalog.State, name string) bool {
+	return catalog.Named(&st.Images, name).GetSourceFormat() == string(image.RootDisk)
 }
 
 // distrust marks a volume as untrusted, so that servers do not mount it for containers. It is

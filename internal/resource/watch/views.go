@@ -136,7 +136,7 @@ func projectSource(v *viewer) source {
 }
 
 func machineObject(v *viewer, r *catalogv1.Machine) *object {
-	if !v.reads(r) || record.IsContainer(r) {
+	if !v.reads(r) || record.IsInstance(r) {
 		return nil
 	}
 	return &object{View: &argonv1.WatchedObject_Machine{Machine: apiview.Machine(v.stateFor(r), r)}}

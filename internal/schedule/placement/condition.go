@@ -56,10 +56,10 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			return ok && value == want
 		})
 	}
-	if d.App != "" {
+	if d.isContainer() {
 		must = append(must, condition{
 			func(c *candidate) bool { return c.apps },
-			errors.New("no available server can run apps: this requires runc (installed and run as root) and mkfs.ext4"),
+			errors.New("no available server can run apps or system containers: this requires runc (installed and run as root) and mkfs.ext4"),
 		})
 	}
 	if d.Networks {
@@ -160,7 +160,7 @@ type refusal struct {
 // the demand has constraints other than resources and the kind of workload, and so cannot be
 // cached.
 func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
-	r = refusal{d.Need, d.App != "", d.Networks, d.KVM, d.KeepsAcceleration, d.MachineVersion, d.Level, 0}
+	r = refusal{d.Need, d.isContainer(), d.Networks, d.KVM, d.KeepsAcceleration, d.MachineVersion, d.Level, 0}
 	for _, a := range d.HostArchitectures {
 		r.hosts |= 1 << uint32(a)
 	}

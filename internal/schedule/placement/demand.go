@@ -54,6 +54,8 @@ type Demand struct {
 	// zones first and then servers, as are machines with the same AntiAffinity. Machines with the
 	// same Affinity are placed together.
 	App, AntiAffinity, Affinity string
+	// SystemContainer is true for a machine that needs a container runtime instead of a hypervisor.
+	SystemContainer bool
 	// Networks is true if the workload is attached to a network. LANs lists its bridged networks.
 	Networks bool
 	LANs     []*argonv1.Bridged

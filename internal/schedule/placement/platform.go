@@ -71,6 +71,8 @@ func (d *Demand) native(c *candidate) bool {
 	return cmp.Or(d.Platform.Architecture, record.X86) == c.architecture
 }
 
+func (d *Demand) isContainer() bool { return d.App != "" || d.SystemContainer }
+
 // usesXen reports whether a server would run the workload as a Xen domain.
 func (d *Demand) usesXen(c *candidate) bool { return c.xen && d.Platform.UsesXen(c.server) }
 
@@ -87,7 +89,7 @@ func (d *Demand) supports(c *candidate) bool {
 	switch {
 	case len(d.HostArchitectures) > 0 && !slices.Contains(d.HostArchitectures, c.architecture):
 		return false
-	case d.App != "":
+	case d.isContainer():
 		return true
 	case c.architecture == record.X86 && d.native(c) && !d.Platform.OnlyXen:
 		return true // This is the common case, which must not read the server's record.
@@ -99,7 +101,7 @@ func (d *Demand) supports(c *candidate) bool {
 // on the other hypervisor or in dom0, and 2 if the server would emulate a foreign architecture.
 func (d *Demand) mismatch(c *candidate) int {
 	switch {
-	case d.App != "":
+	case d.isContainer():
 		return 0
 	case !d.native(c):
 		return 2
@@ -113,7 +115,7 @@ func (d *Demand) mismatch(c *candidate) int {
 func (d *Demand) unsupportedError() error {
 	hosts := record.FormatArchitectures(d.HostArchitectures)
 	switch {
-	case d.App != "":
+	case d.isContainer():
 		return fmt.Errorf("no available server has an architecture that the image supports (%s)", hosts)
 	case hosts != "":
 		return fmt.Errorf("no available %s server has %s", hosts, d.Platform.Requirement())

@@ -46,6 +46,10 @@ func Demand(st *catalog.State, m *catalogv1.Machine) placement.Demand {
 		d.Nested = record.WantsNesting(m.GetSpec().GetModel())
 		d.NoXen = m.GetSpec().GetDirectBoot() != nil && lacks(st, m, argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS)
 	}
+	if s := m.GetSpec(); record.IsSystemContainer(s) {
+		d.SystemContainer, d.Labels = true, s.GetServerLabels()
+		d.HostArchitectures = []argonv1.Architecture{cmp.Or(s.GetModel().GetArchitecture(), record.X86)}
+	}
 	if hardware.HasDedicated(m.GetSpec()) {
 		d.Dedicated = m
 	}

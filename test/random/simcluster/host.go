@@ -152,7 +152,14 @@ func (s *standby) Status() *argonv1.PrimaryStatus { return &argonv1.PrimaryStatu
 type registry struct{}
 
 func (registry) CheckLogin(context.Context, string, image.Login) error { return nil }
-func (registry) Disk(_ context.Context, _ string, disk *os.File) error { return disk.Truncate(1 << 20) }
+
+func (registry) Disk(_ context.Context, _ image.Format, _ string, disk *os.File) error {
+	return disk.Truncate(1 << 20)
+}
+
+func (registry) RestoreRoot(context.Context, io.Reader, image.Root, *os.File) ([]string, error) {
+	return nil, errors.ErrUnsupported
+}
 
 func (registry) Digest(_ context.Context, reference string, _ image.Login) (string, error) {
 	return digest(reference), nil

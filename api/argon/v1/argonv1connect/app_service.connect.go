@@ -63,6 +63,7 @@ type AppServiceClient interface {
 	ReadAppLog(context.Context, *v1.ReadAppLogRequest) (*connect.ServerStreamForClient[v1.ReadAppLogResponse], error)
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
 	ExecInApp(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error)
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.
@@ -203,6 +204,7 @@ type AppServiceHandler interface {
 	ReadAppLog(context.Context, *v1.ReadAppLogRequest, *connect.ServerStream[v1.ReadAppLogResponse]) error
 	// Runs a command in an instance. It can be called on any server. The first message specifies the
 	// command.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
 	ExecInApp(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error
 	// Creates a bus, which is a singleton app with one replicated volume. Use the other methods of
 	// this service to read, change and remove it.

@@ -79,6 +79,9 @@ const (
 	MachineServiceCloneMachineProcedure = "/argon.v1.MachineService/CloneMachine"
 	// MachineServiceConsoleProcedure is the fully-qualified name of the MachineService's Console RPC.
 	MachineServiceConsoleProcedure = "/argon.v1.MachineService/Console"
+	// MachineServiceExecInMachineProcedure is the fully-qualified name of the MachineService's
+	// ExecInMachine RPC.
+	MachineServiceExecInMachineProcedure = "/argon.v1.MachineService/ExecInMachine"
 	// MachineServiceReadConsoleLogProcedure is the fully-qualified name of the MachineService's
 	// ReadConsoleLog RPC.
 	MachineServiceReadConsoleLogProcedure = "/argon.v1.MachineService/ReadConsoleLog"
@@ -138,6 +141,11 @@ type MachineServiceClient interface {
 	// Connects to the serial console. It can be called on any server. The first message names the
 	// machine.
 	Console(context.Context) (*connect.BidiStreamForClientSimple[v1.ConsoleRequest, v1.ConsoleResponse], error)
+	// Runs a command in a system container. It works like ExecInApp, but requires a command.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+	// buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+	// buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
+	ExecInMachine(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error)
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
 	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
@@ -265,6 +273,12 @@ func NewMachineServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(machineServiceMethods.ByName("Console")),
 			connect.WithClientOptions(opts...),
 		),
+		execInMachine: connect.NewClient[v1.ExecInAppRequest, v1.ExecInAppResponse](
+			httpClient,
+			baseURL+MachineServiceExecInMachineProcedure,
+			connect.WithSchema(machineServiceMethods.ByName("ExecInMachine")),
+			connect.WithClientOptions(opts...),
+		),
 		readConsoleLog: connect.NewClient[v1.ReadConsoleLogRequest, v1.ReadConsoleLogResponse](
 			httpClient,
 			baseURL+MachineServiceReadConsoleLogProcedure,
@@ -339,6 +353,7 @@ type machineServiceClient struct {
 	resumeMachine            *connect.Client[v1.ResumeMachineRequest, v1.ResumeMachineResponse]
 	cloneMachine             *connect.Client[v1.CloneMachineRequest, v1.CloneMachineResponse]
 	console                  *connect.Client[v1.ConsoleRequest, v1.ConsoleResponse]
+	execInMachine            *connect.Client[v1.ExecInAppRequest, v1.ExecInAppResponse]
 	readConsoleLog           *connect.Client[v1.ReadConsoleLogRequest, v1.ReadConsoleLogResponse]
 	display                  *connect.Client[v1.DisplayRequest, v1.DisplayResponse]
 	screenshot               *connect.Client[v1.ScreenshotRequest, v1.ScreenshotResponse]
@@ -481,6 +496,11 @@ func (c *machineServiceClient) Console(ctx context.Context) (*connect.BidiStream
 	return c.console.CallBidiStreamSimple(ctx)
 }
 
+// ExecInMachine calls argon.v1.MachineService.ExecInMachine.
+func (c *machineServiceClient) ExecInMachine(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ExecInAppRequest, v1.ExecInAppResponse], error) {
+	return c.execInMachine.CallBidiStreamSimple(ctx)
+}
+
 // ReadConsoleLog calls argon.v1.MachineService.ReadConsoleLog.
 func (c *machineServiceClient) ReadConsoleLog(ctx context.Context, req *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error) {
 	response, err := c.readConsoleLog.CallUnary(ctx, connect.NewRequest(req))
@@ -569,6 +589,11 @@ type MachineServiceHandler interface {
 	// Connects to the serial console. It can be called on any server. The first message names the
 	// machine.
 	Console(context.Context, *connect.BidiStream[v1.ConsoleRequest, v1.ConsoleResponse]) error
+	// Runs a command in a system container. It works like ExecInApp, but requires a command.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+	// buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+	// buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
+	ExecInMachine(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
 	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
@@ -692,6 +717,12 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 		connect.WithSchema(machineServiceMethods.ByName("Console")),
 		connect.WithHandlerOptions(opts...),
 	)
+	machineServiceExecInMachineHandler := connect.NewBidiStreamHandler(
+		MachineServiceExecInMachineProcedure,
+		svc.ExecInMachine,
+		connect.WithSchema(machineServiceMethods.ByName("ExecInMachine")),
+		connect.WithHandlerOptions(opts...),
+	)
 	machineServiceReadConsoleLogHandler := connect.NewUnaryHandlerSimple(
 		MachineServiceReadConsoleLogProcedure,
 		svc.ReadConsoleLog,
@@ -778,6 +809,8 @@ func NewMachineServiceHandler(svc MachineServiceHandler, opts ...connect.Handler
 			machineServiceCloneMachineHandler.ServeHTTP(w, r)
 		case MachineServiceConsoleProcedure:
 			machineServiceConsoleHandler.ServeHTTP(w, r)
+		case MachineServiceExecInMachineProcedure:
+			machineServiceExecInMachineHandler.ServeHTTP(w, r)
 		case MachineServiceReadConsoleLogProcedure:
 			machineServiceReadConsoleLogHandler.ServeHTTP(w, r)
 		case MachineServiceDisplayProcedure:
@@ -863,6 +896,10 @@ func (UnimplementedMachineServiceHandler) CloneMachine(context.Context, *v1.Clon
 
 func (UnimplementedMachineServiceHandler) Console(context.Context, *connect.BidiStream[v1.ConsoleRequest, v1.ConsoleResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.Console is not implemented"))
+}
+
+func (UnimplementedMachineServiceHandler) ExecInMachine(context.Context, *connect.BidiStream[v1.ExecInAppRequest, v1.ExecInAppResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("argon.v1.MachineService.ExecInMachine is not implemented"))
 }
 
 func (UnimplementedMachineServiceHandler) ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error) {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+
+	"golang.org/x/sys/unix"
 )
 
 // ext4Options are the options with which ext4 is mounted. An ext4 superblock can store default
@@ -21,6 +23,9 @@ func (s ext4Superblock) mountOptions() string {
 	options, _, _ := bytes.Cut(s[0x200:0x240], []byte{0})
 	return string(options)
 }
+
+// wasMounted reports whether s_mtime, the time of the last mount, is set.
+func (s ext4Superblock) wasMounted() bool { return binary.LittleEndian.Uint32(s[0x2c:]) != 0 }
 
 // hasExternalJournal reports whether s_journal_uuid or s_journal_dev refers to another device.
 func (s ext4Superblock) hasExternalJournal() bool {
@@ -61,4 +66,14 @@ func (d *Disk) checkExt4() error {
 	}
 	fmt.Fprintf(d.opts.Log, "removing mount options %q from the superblock of %s\n", s.mountOptions(), d.opts.Source)
 	return run("tune2fs", []string{"-E", "mount_opts=", d.device})
+}
+
+// mustGrowOffline reports whether a file system should be grown before it is mounted. Growing a mounted ext4 needs
+// CAP_SYS_RESOURCE, which some servers lack. Growing it offline is not crash-safe, so it must be a fresh clone of an image.
+func (d *Disk) mustGrowOffline() bool {
+	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has == 1 || d.kind.name != ext4.name {
+		return false
+	}
+	s, err := d.readExt4Superblock()
+	return err == nil && !s.wasMounted()
 }

@@ -142,10 +142,13 @@ func Mount(o Options) (_ *Disk, err error) {
 // prepare detects or creates the file system, and mounts it.
 func (d *Disk) prepare() error {
 	var err error
-	if d.kind, err = d.ensureFileSystem(); err == nil {
-		err = d.mount(d.kind, d.opts.ReadOnly)
+	if d.kind, err = d.ensureFileSystem(); err != nil {
+		return err
 	}
-	if err != nil {
+	if d.mustGrowOffline() {
+		d.tryGrow()
+	}
+	if err := d.mount(d.kind, d.opts.ReadOnly); err != nil {
 		return err
 	}
 	d.tryGrow()

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"strings"
@@ -47,6 +48,28 @@ type unpacker struct {
 	// sparseLeft is the remaining budget for the apparent size of sparse files, in bytes.
 	sparseLeft int64
 	largeIDs   idSet
+	// acls holds the access control lists that the current layer has as text. They may name users, so they are set last.
+	acls []textACL
+	// lostACLEntries counts the entries of those lists that could not be set.
+	lostACLEntries int
+	// isBackup is set if the input is not a layer, so that no name marks a whiteout.
+	isBackup bool
+}
+
+// newUnpacker returns an unpacker for an existing directory. The caller must close its root.
+func newUnpacker(ctx context.Context, dir string, maxBytes int64) (*unpacker, error) {
+	space, err := newSpaceGuard(dir)
+	if err != nil {
+		return nil, err
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	return &unpacker{
+		ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space,
+		sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor,
+	}, nil
 }
 
 // Whiteout markers, which hide files of lower layers.
@@ -71,30 +94,42 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := verifyingReader{
-		io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, sum),
-		func() []byte { return sum.Sum(nil) },
+	c := verifyingReader{io.TeeReader(u.limit(r), sum), func() []byte { return sum.Sum(nil) }}
+	if err := u.entries(c, u.entry); err != nil {
+		return err
 	}
-	u.created, u.dirs, u.pathBytes = map[string]bool{}, map[string]string{}, 0
+	if err := c.verify(want); err != nil {
+		return err
+	}
+	return u.finishLayer()
+}
+
+func (u *unpacker) limit(r io.Reader) io.Reader {
+	return limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}
+}
+
+// entries starts a layer, and calls apply for each entry of its tar stream.
+func (u *unpacker) entries(r io.Reader, apply func(*tar.Header, io.Reader) error) error {
+	u.created, u.dirs, u.pathBytes, u.acls = map[string]bool{}, map[string]string{}, 0, nil
 	u.dirTimes, u.devices = map[string]time.Time{}, map[string]bool{}
-	for t := tar.NewReader(c); ; {
+	for t := tar.NewReader(r); ; {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
-			if err := c.verify(want); err != nil {
-				return err
-			}
-			return u.finishLayer()
+			return nil
 		}
 		if err != nil {
 			return readError(err)
 		}
-		if err := u.entry(h, t); err != nil {
+		if err := apply(h, t); err != nil {
 			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
 }
 
 func (u *unpacker) finishLayer() error {
+	if err := u.setACLs(); err != nil {
+		return err
+	}
 	for at, t := range u.dirTimes {
 		if about, err := u.root.Lstat(at); err != nil || !about.IsDir() {
 			continue // a later entry has replaced the directory
@@ -120,7 +155,7 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	}
 	dir, err := u.resolveDir(path.Dir(name))
 	base := path.Base(name)
-	switch isWhiteout := strings.HasPrefix(base, whiteoutPrefix); {
+	switch isWhiteout := strings.HasPrefix(base, whiteoutPrefix) && !u.isBackup; {
 	case isWhiteout && errors.Is(err, errNotDir):
 		return nil // this layer has already replaced the directory with a file
 	case err != nil:
@@ -252,6 +287,9 @@ func (u *unpacker) setAttrs(at string, h *tar.Header) error {
 		if name, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok {
 			attrs.Xattrs[name] = value
 		}
+	}
+	if err := u.rememberACLs(at, h); err != nil {
+		return err
 	}
 	u.largeIDs.add(h.Uid, h.Gid)
 	return filetree.SetAttrs(u.root, at, attrs)

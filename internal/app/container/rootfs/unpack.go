@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -151,10 +150,6 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left a partial tree
 		return err
 	}
-	space, err := newSpaceGuard(dir)
-	if err != nil {
-		return err
-	}
 	about, err := img.ConfigFile()
 	if err != nil {
 		return fmt.Errorf("damaged image: %w", err)
@@ -166,15 +161,11 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 	if len(layers) != len(about.RootFS.DiffIDs) {
 		return fmt.Errorf("damaged image: %d layers, but the configuration lists %d", len(layers), len(about.RootFS.DiffIDs))
 	}
-	root, err := os.OpenRoot(tree)
+	u, err := newUnpacker(ctx, tree, maxBytes)
 	if err != nil {
 		return err
 	}
-	defer root.Close()
-	u := &unpacker{
-		ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space,
-		sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor,
-	}
+	defer u.root.Close()
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
@@ -37,6 +38,8 @@ const (
 // exits. The processes that runc starts are then reparented to the shim, which is the init process
 // of their PID namespace. The zero value is ready to use.
 type Runner struct {
+	// Cgroup, if set, is the directory of the cgroup in which processes start. The default is the shim's.
+	Cgroup *os.File
 	// calls is a counter that gives each temporary file for runc a unique number.
 	calls atomic.Uint64
 	// execMu is held while Exec starts a process.
@@ -164,6 +167,9 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 	pidFile := r.file("pid")
 	defer os.Remove(pidFile)
 	cmd := exec.Command("runc")
+	if r.Cgroup != nil {
+		cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(r.Cgroup.Fd())}
+	}
 	// Check first, because a nil *os.File would become a non-nil io.Reader.
 	if stdio[0] != nil {
 		cmd.Stdin = stdio[0]
@@ -186,7 +192,7 @@ func (r *Runner) run(stdio [3]*os.File, args ...string) (*os.Process, error) {
 }
 
 // call runs runc. The cgroup file system is read-only, so the processes that runc starts stay in
-// the shim's cgroup. The --rootless flag makes runc tolerate the read-only mount.
+// runc's own cgroup. The --rootless flag makes runc tolerate the read-only mount.
 func (r *Runner) call(cmd *exec.Cmd, args ...string) error {
 	log := r.file("log")
 	defer os.Remove(log)

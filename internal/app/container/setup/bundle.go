@@ -98,8 +98,13 @@ func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mo
 	if s.FileServer {
 		grantFileServer(b)
 	}
-	b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b)
-	return b, err
+	if b.Linux.Seccomp, err = seccomp.GetDefaultProfile(b); err != nil {
+		return nil, err
+	}
+	if s.System {
+		allowSandboxes(b)
+	}
+	return b, nil
 }
 
 // protectProc restricts /proc for a container whose root is user 0 on the host. That user owns the

@@ -29,6 +29,10 @@ func (k *creator) placeFiles() (placed []container.Mount, dir *os.File, err erro
 		if f.Writable {
 			continue
 		}
+		if f.System && k.spec.System {
+			k.storeInRoot(f)
+			continue
+		}
 		at := filepath.Join(filesDir, container.FileName(i))
 		if err := k.placeFile(f, at); err != nil {
 			_ = dir.Close()

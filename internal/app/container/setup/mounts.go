@@ -85,12 +85,15 @@ func mountLayer(u runc.Users, dir string, size int64) error {
 	return errors.Join(os.Mkdir(upperDir, 0o755), os.Mkdir(workDir, 0o755), os.Chown(upperDir, int(u.First), int(u.First)))
 }
 
-// mountRoot mounts an overlay of the image and the writable layer at runc.Root.
-func mountRoot(image string, ns *os.File) error {
+// mountImage mounts an overlay of the image and a new writable layer at runc.Root.
+func (k *creator) mountImage(dir string, ns *os.File) error {
+	if err := mountLayer(k.users, dir, k.spec.LayerBytes); err != nil {
+		return fmt.Errorf("create the writable layer: %w", err)
+	}
 	if err := os.Mkdir(imageDir, 0o755); err != nil {
 		return err
 	}
-	if err := bind(image, imageDir, 0, ns); err != nil {
+	if err := bind(k.spec.Root, imageDir, 0, ns); err != nil {
 		return err
 	}
 	// The layer is discarded with the container, so it need not be synced to disk.

@@ -35,6 +35,7 @@ type creator struct {
 	spec  container.Spec
 	users runc.Users
 	user  specs.User
+	runc  *runc.Runner
 	// ownsNetwork is container.CreateRequest.OwnsNetwork.
 	ownsNetwork bool
 	// warnings describe the options that could not be applied in full.
@@ -128,7 +129,10 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 	if err := k.openStorageNetwork(); err != nil {
 		return nil, nil, err
 	}
-	if err := setupNamespaces(); err != nil {
+	if k.runc, err = k.spec.NewRunner(k.users); err != nil {
+		return nil, nil, err
+	}
+	if err := setupNamespaces(k.runc.Cgroup); err != nil {
 		return nil, nil, err
 	}
 	if len(k.spec.Shares) > 0 {
@@ -141,20 +145,11 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 		return nil, nil, err
 	}
 	defer ns.Close()
-	if err := mountLayer(k.users, dir, k.spec.LayerBytes); err != nil {
-		return nil, nil, fmt.Errorf("create the writable layer: %w", err)
+	var m *createdContainer
+	mounts := &mounts{roots: map[string]string{}}
+	if err = k.mountAll(mounts, dir, ns); err == nil {
+		m, err = k.runcCreate(mounts, ns, stdout, stderr)
 	}
-	if err := mountRoot(k.spec.Root, ns); err != nil {
-		return nil, nil, err
-	}
-	if k.user, err = runc.FindUser(runc.Root, k.spec.User, k.spec.Groups...); err != nil {
-		return nil, nil, err
-	}
-	mounts, err := k.placeMounts(ns)
-	if err != nil {
-		return nil, nil, err
-	}
-	m, err := k.runcCreate(mounts, ns, stdout, stderr)
 	if err == nil {
 		// From here on this process only serves volumes. It joins the I/O cgroup because it
 		// reconnects the NBD devices, and kernel writeback depends on those connections.
@@ -165,6 +160,22 @@ func (k *creator) create(dir string, stdout, stderr *os.File) (_ *createdContain
 		return nil, nil, err
 	}
 	return m, mounts, nil
+}
+
+// mountAll mounts the container's root file system, directories, volumes and shares.
+func (k *creator) mountAll(all *mounts, dir string, ns *os.File) (err error) {
+	if k.spec.System {
+		err = k.mountRootVolume(all, ns)
+	} else {
+		err = k.mountImage(dir, ns)
+	}
+	if err != nil {
+		return err
+	}
+	if k.user, err = runc.FindUser(runc.Root, k.spec.User, k.spec.Groups...); err != nil {
+		return err
+	}
+	return k.placeMounts(all, ns)
 }
 
 // runcCreate makes runc create the container.
@@ -203,7 +214,7 @@ func (k *creator) createProcess(b *specs.Spec, stdout, stderr *os.File) (_ *os.P
 	if err := k.users.Chown(k.user, pipes...); err != nil {
 		return nil, nil, err
 	}
-	return new(runc.Runner).Create(b, [3]*os.File{stdin, stdout, stderr})
+	return k.runc.Create(b, [3]*os.File{stdin, stdout, stderr})
 }
 
 // endlessPipe returns a pipe that never reaches EOF, because its one descriptor is also a writer.

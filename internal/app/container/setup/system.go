@@ -40,8 +40,9 @@ const (
 	noSuidDevExec = noSuidDev | unix.MS_NOEXEC
 )
 
-// setupNamespaces gives the shim its own view of processes, network and mounts.
-func setupNamespaces() error {
+// setupNamespaces gives the shim its own view of processes, network and mounts. delegated is the cgroup subtree of a
+// system container, or nil.
+func setupNamespaces(delegated *os.File) error {
 	// Unmounts on the host must propagate here, or their file systems would stay busy.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("set mount propagation to slave: %w", err)
@@ -54,7 +55,7 @@ func setupNamespaces() error {
 	if err := mountNew("tmpfs", runc.Dir, noSuidDev); err != nil {
 		return err
 	}
-	if err := placeOwnCgroups(); err != nil {
+	if err := placeOwnCgroups(delegated); err != nil {
 		return fmt.Errorf("mount the container's cgroups: %w", err)
 	}
 	for _, m := range []struct {
@@ -117,7 +118,13 @@ func cloneCgroupMount() (tree int, err error) {
 
 // placeOwnCgroups stages the container's /sys/fs/cgroup, where language runtimes look up their
 // memory and CPU limits. The host's /sys must still be visible.
-func placeOwnCgroups() error {
+func placeOwnCgroups(delegated *os.File) error {
+	if delegated != nil {
+		if err := os.Mkdir(ownCgroupsDir, 0o755); err != nil {
+			return err
+		}
+		return bind(delegated.Name(), ownCgroupsDir, unix.MOUNT_ATTR_NOEXEC, nil)
+	}
 	const flags = unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOEXEC
 	dirs, err := cgroup.OwnView()
 	if err != nil {

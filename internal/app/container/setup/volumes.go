@@ -14,6 +14,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/container/disk"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
@@ -27,6 +28,8 @@ type mounts struct {
 	// shares holds the mounts of shares. They stay mounted until the shim's mount namespace is released.
 	shares []container.Mount
 	disks  []*disk.Disk
+	// rootIsVolume is set if one of the disks is mounted at runc.Root.
+	rootIsVolume bool
 	// roots maps the source of each disk to the mount point of its file system.
 	roots map[string]string
 	cephClients
@@ -52,22 +55,16 @@ func (k *creator) prepareVolumes() (err error) {
 
 // placeMounts mounts the container's directories and volumes at staging paths from which runc can
 // bind them. It blocks until the volumes are being served.
-func (k *creator) placeMounts(ns *os.File) (*mounts, error) {
-	all := &mounts{roots: map[string]string{}}
+func (k *creator) placeMounts(all *mounts, ns *os.File) error {
 	if k.spec.FileServer {
 		ns = nil // a share stores the user IDs of its clients, which can exceed the mapped range
 	}
 	for i, m := range k.spec.Mounts {
 		if err := k.place(all, m, filepath.Join(mountsDir, strconv.Itoa(i)), ns); err != nil {
-			all.close(k.log)
-			return nil, fmt.Errorf("prepare mount at %s: %w", m.Target, err)
+			return fmt.Errorf("prepare mount at %s: %w", m.Target, err)
 		}
 	}
-	if err := k.placeShares(all); err != nil {
-		all.close(k.log)
-		return nil, err
-	}
-	return all, nil
+	return k.placeShares(all)
 }
 
 func (k *creator) place(all *mounts, m container.Mount, at string, ns *os.File) error {
@@ -155,6 +152,9 @@ func (m *mounts) close(log io.Writer) {
 	defer m.closeShares()
 	for _, one := range m.placed {
 		_ = unix.Unmount(one.Source, unix.MNT_DETACH)
+	}
+	if m.rootIsVolume {
+		_ = unix.Unmount(runc.Root, unix.MNT_DETACH)
 	}
 	for _, d := range m.disks {
 		if err := d.Close(); err != nil {

@@ -35,6 +35,8 @@ export function machineState(machine?: Machine): string {
   );
 }
 
+export const isSystemContainer = (m: Live<"machine">) => !!m.record.spec?.container?.system;
+
 export function machineAddresses(machine?: Machine): string[] {
   return [
     ...new Set([
@@ -167,7 +169,7 @@ export function powerActions(m: Live<"machine">): Actions {
     ];
   switch (m.status.desired) {
     case DesiredState.RUNNING:
-      return [m.status.paused && unpause(m), stopMachine(m), restartMachine(m), migrate(m)];
+      return [m.status.paused && unpause(m), stopMachine(m), restartMachine(m), !isSystemContainer(m) && migrate(m)];
     case DesiredState.SUSPENDED:
       return [action(rpc.machine.resumeMachine, { ...on(m, "Resume", "machine resume"), immediate: true })];
     default:
@@ -176,11 +178,12 @@ export function powerActions(m: Live<"machine">): Actions {
 }
 
 export function machineMenu(m: Live<"machine">): Actions {
-  const running = machineState(m.record) === "running";
+  const vm = !isSystemContainer(m);
+  const running = vm && machineState(m.record) === "running";
   return [
     edit(m),
     updateAction("machine", labelEditor(m, "machine")),
-    editHardware(m),
+    vm && editHardware(m),
     editScheduling(m),
     backUp("machine", m, { running }),
     !m.record.spec?.template && copy(m),

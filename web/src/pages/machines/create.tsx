@@ -9,6 +9,7 @@ import {
   protectionField,
   replicasField,
   storeField,
+  type Values,
 } from "@/lib/action";
 import { lines, parseEnum, parseLabels, parsePublishedPorts, parseSize } from "@/lib/parse";
 import { createAction } from "@/lib/resource";
@@ -35,6 +36,9 @@ const profiles = [
   "sco-openserver",
 ];
 
+const isContainer = (v: Values) => v.source === "container";
+const isVm = (v: Values) => !isContainer(v);
+
 const fields = (): Record<string, Field> => ({
   name: nameField,
   source: {
@@ -45,9 +49,24 @@ const fields = (): Record<string, Field> => ({
       ["image", "Disk image"],
       ["cd", "Install from an ISO"],
       ["volume", "Existing volume"],
+      ["container", "System container"],
     ],
   },
   image: { label: "Image", flag: "image", required: true, options: diskImages, when: (v) => v.source === "image" },
+  root: {
+    label: "Root file system image",
+    flag: "image",
+    required: true,
+    options: imagesOfFormat("root-disk"),
+    when: isContainer,
+  },
+  ownNetworkConfig: {
+    label: "The distribution configures its own network",
+    type: "checkbox",
+    flag: "own-network-config",
+    when: isContainer,
+  },
+  rootDisk: { label: "Disk size", flag: "disk", value: "8GiB", when: isContainer },
   cd: {
     label: "ISO image",
     flag: "cdrom",
@@ -62,7 +81,13 @@ const fields = (): Record<string, Field> => ({
   store: { ...storeField, when: (v) => v.source !== "volume" && live.store.all.length },
   cpus: { section: "Hardware", label: "vCPUs", type: "number", flag: "cpus", value: 1, required: true },
   memory: { label: "Memory", flag: "memory", value: "1GiB", required: true },
-  profile: { label: "Hardware profile", flag: "hardware", placeholder: "virtio", suggestions: () => profiles },
+  profile: {
+    label: "Hardware profile",
+    flag: "hardware",
+    placeholder: "virtio",
+    suggestions: () => profiles,
+    when: isVm,
+  },
   firmware: {
     label: "Firmware",
     flag: "firmware",
@@ -71,12 +96,13 @@ const fields = (): Record<string, Field> => ({
       ["uefi", "UEFI"],
     ],
     placeholder: "Automatic",
+    when: isVm,
   },
   network: { ...networkField, section: "Network and login" },
-  user: { label: "User", flag: "user", placeholder: "Default user of the image" },
+  user: { label: "User", flag: "user", placeholder: "Default user of the image", when: isVm },
   ports: { label: "Published ports", type: "list", flag: "publish", hint: "One on each line, such as 2222:22." },
-  keys: { label: "SSH public keys", type: "list", flag: "ssh-key", hint: "Installed by cloud-init." },
-  userData: { label: "cloud-init user data", type: "document", flag: "user-data" },
+  keys: { label: "SSH public keys", type: "list", flag: "ssh-key", hint: "Installed by cloud-init.", when: isVm },
+  userData: { label: "cloud-init user data", type: "document", flag: "user-data", when: isVm },
   on: { section: "Placement", label: "Server", flag: "on", options: names(live.server.all), placeholder: "Automatic" },
   onFailure: {
     label: "Failover policy",
@@ -101,15 +127,17 @@ const fields = (): Record<string, Field> => ({
 const createMachine = () =>
   createAction("machine", {
     ...creation("machine"),
+    command: (v) => ["machine", "create", v.name || "NAME", ...(isContainer(v) ? ["--container"] : [])],
     fields: fields(),
     request: (v) => ({
       name: v.name,
       labels: parseLabels(v.labels),
       deletionProtection: !!v.protect,
       spec: {
-        image: v.image,
+        image: v.image || v.root,
+        container: isContainer(v) ? { system: true, ownNetworkConfig: !!v.ownNetworkConfig } : undefined,
         cd: v.cd,
-        diskBytes: parseSize(v.disk || v.emptyDisk),
+        diskBytes: parseSize(v.disk || v.emptyDisk || v.rootDisk),
         replicas: Number(v.replicas),
         storage: v.store ? { store: v.store } : undefined,
         on: v.on,

@@ -6,7 +6,7 @@ import { Acceleration } from "@/gen/argon/v1/server_pb";
 import { bytes, count, enumName, pairs } from "@/lib/format";
 import { pathOf } from "@/lib/router";
 import { ObjectEvents } from "@/pages/events";
-import { machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
+import { isSystemContainer, machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
 import { Checkpoints, MachineDisks, MachineNics, MachineSnapshots } from "@/pages/machines/devices";
 import { runningTasks, TaskTable } from "@/pages/tasks";
 import { WorkloadCharts } from "@/ui/charts";
@@ -42,13 +42,16 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
             Server: serverLink(machine.status.serverName),
             Project: machine.project,
             Size: `${count(spec?.cpus ?? 0, "vCPU")}, ${bytes(spec?.memoryBytes)}`,
-            Hardware: [
-              spec?.model?.profile || "virtio",
-              Firmware[spec?.firmware || Firmware.BIOS],
-              status?.acceleration && Acceleration[status.acceleration],
-            ]
-              .filter(Boolean)
-              .join(", "),
+            Type: isSystemContainer(machine) && "System container",
+            Hardware:
+              !isSystemContainer(machine) &&
+              [
+                spec?.model?.profile || "virtio",
+                Firmware[spec?.firmware || Firmware.BIOS],
+                status?.acceleration && Acceleration[status.acceleration],
+              ]
+                .filter(Boolean)
+                .join(", "),
             "CPU type": spec?.model?.cpuType,
             "Machine version": spec?.machineVersion,
             "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
@@ -78,6 +81,7 @@ export function MachinePage({ project, name }: { project: string; name: string }
   const machine = live.machine.find(name, project);
   if (!machine) return <NotFound what={`Machine ${name}`} />;
   const { status, record } = machine;
+  const vm = !isSystemContainer(machine);
   const mayConnect = can(rpc.machine.console, project);
   return (
     <Page
@@ -102,12 +106,12 @@ export function MachinePage({ project, name }: { project: string; name: string }
         base={pathOf("machines", machine)}
         tabs={{
           Summary: <Summary machine={machine} />,
-          Screen: mayConnect && <MachineScreen machine={machine} />,
+          Screen: mayConnect && vm && <MachineScreen machine={machine} />,
           "Serial console": mayConnect && <SerialConsole machine={machine} />,
           Disks: <MachineDisks machine={machine} />,
           NICs: <MachineNics machine={machine} />,
           Snapshots: <MachineSnapshots machine={machine} />,
-          Checkpoints: <Checkpoints machine={machine} />,
+          Checkpoints: vm && <Checkpoints machine={machine} />,
           Events: <ObjectEvents kind="machine" name={name} project={project} />,
         }}
       />

@@ -17,7 +17,7 @@ export const diskImages = (project: string) =>
   names(
     live.image
       .in(project)
-      .filter((i) => !["app", "app-disk", "iso", "kernel", "initrd"].includes(i.status.sourceFormat)),
+      .filter((i) => !["app", "app-disk", "root-disk", "iso", "kernel", "initrd"].includes(i.status.sourceFormat)),
   );
 
 export function imageImports(): Action[] {
@@ -29,6 +29,7 @@ export function imageImports(): Action[] {
       placeholder: "Disk image or ISO",
       options: [
         ["app", "Container image or executable"],
+        ["root-disk", "Root file system for system containers"],
         ["raw", "Raw disk"],
         ["kernel", "Kernel"],
         ["initrd", "Initial RAM disk"],
