@@ -113,7 +113,7 @@ needs-ci:
 .PHONY: needs-long
 needs-long: needs-ci $(SEAWEEDFS)
 	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime smbd=samba
-	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld prometheus=prometheus
+	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld prometheus=prometheus docker-registry=docker-registry
 
 $(SEAWEEDFS):
 	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the weed binary of SeaweedFS to $@" >&2; exit 1; }

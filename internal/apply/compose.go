@@ -77,6 +77,8 @@ func (p *State) checkComposeOwner(d *Document) error {
 		return nil
 	case owner != "":
 		return fmt.Errorf("the name is used by the Compose project %s: choose another name, or declare the resource as external", owner)
+	case d.Kind == catalog.KindRoute:
+		return fmt.Errorf("a route outside the Compose project %s has this host: remove that route first", project)
 	case d.Kind == catalog.KindApp || d.Kind == catalog.KindSecret:
 		return fmt.Errorf("the name is in use outside the Compose project %s: choose another project name", project)
 	}
@@ -115,8 +117,8 @@ func (p *State) settleBind(d *Document) error {
 	case was == BindData && is == BindConfigs:
 		return errors.New("it is a copy of its local directory, whose remaining files would replace newer ones: remove those files")
 	case was != BindData && is == BindData:
-		return errors.New("its local directory now has binary, large or many files, which are copied only to a new volume: " +
-			"remove those files, or rename the directory to start with a new volume")
+		return errors.New("its local directory now looks like data, which is copied only to a new volume: " +
+			"remove its binary or large files, empty directories and files of other users, or rename it to start with a new volume")
 	}
 	return nil
 }
@@ -162,7 +164,7 @@ func (p *State) composeStateChanges(d *Document) (changes []Change) {
 		return nil
 	}
 	app := p.resources[d.Object].(*argonv1.App)
-	if hasFinished(app) && app.GetStatus().GetFailed() > 0 {
+	if (hasFinished(app) || app.GetSpec().GetJob() == nil) && app.GetStatus().GetFailed() > 0 {
 		changes = append(changes, Change{Field: "state", From: "stopped", To: "running"})
 	}
 	for _, use := range app.GetSpec().GetTemplate().GetContainer().GetSecrets() {

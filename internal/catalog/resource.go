@@ -178,8 +178,8 @@ func (x *Txn) PutUnchecked(r, was Record) *Txn { return kindOfRecord(r).replace(
 // TxnOn starts a transaction that is planned from st. Its Put and Touch accept resources whose specs are as in st.
 func (s *Store) TxnOn(st *State) *Txn { return &Txn{store: s, base: st} }
 
-// AllowRebinding lets Put change the IDs in the references of a spec. The controller needs that, because an instance
-// gets a new ID whenever it is recreated under its name.
+// AllowRebinding lets Put change the IDs in the references of a spec. That is needed because a recreated instance and a
+// restored volume get a new ID under their name.
 func (x *Txn) AllowRebinding() *Txn {
 	x.rebinds = true
 	return x

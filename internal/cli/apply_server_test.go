@@ -131,7 +131,10 @@ func (s *apiServer) addFixtures() {
 		s.must(store.PutLease(ctx, 0, 0, &argonv1.Lease{ServerId: name, Since: timestamppb.Now()}))
 		copies = append(copies, &argonv1.ImageCopy{ServerId: name, Ready: true})
 	}
-	for name, format := range map[string]image.Format{"debian": image.QCOW2, "cd": image.ISO, "app": image.App, "app-disk": image.AppDisk, "kernel": image.Kernel, "initrd": image.Initrd} {
+	for name, format := range map[string]image.Format{
+		"debian": image.QCOW2, "cd": image.ISO, "app": image.App, "app-disk": image.AppDisk, "root-disk": image.RootDisk,
+		"kernel": image.Kernel, "initrd": image.Initrd,
+	} {
 		i := &catalogv1.Image{Meta: meta(name), SourceFormat: string(format), SizeBytes: 1 << 20, Copies: copies}
 		if format == image.App {
 			i.Copies = copies[:1] // there is no peer that could build a boot disk from it

@@ -59,8 +59,10 @@ func TestComposeMistakesCreateNothing(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)
 	a.must(a.applyTwice("{kind: app, name: shop-taken, spec: {template: {ports: [{clusterPort: 99, guestPort: 1}], container: {imageId: app}}}}"))
+	a.must(a.applyTwice("{kind: route, name: a.example.com, spec: {host: a.example.com, app: shop-taken, port: 1}}"))
 	before := a.argon("", "get", "all")
 	for text, want := range map[string]string{
+		shopProject("x-argon: {routes: [{host: a.example.com, port: 80}]}"):     "remove that route",
 		shopProject("volumes: [old:/old]"):                                      "declared as external, but does not exist",
 		shopProject("") + "  taken: {image: app}":                               "in use outside the Compose project",
 		shopProject("sysctls: {vm.swappiness: 1}"):                              "vm.swappiness",

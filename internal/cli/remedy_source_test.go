@@ -26,7 +26,6 @@ var commandsAllowed = map[string]string{
 	"daemon/start.go":               "status line of the systemd unit",
 	"host/install/encrypt.go":       "runs in the CLI's process",
 	"host/install/install.go":       "runs in the CLI's process",
-	"image/vmimport/incus.go":       "runs in the CLI's process",
 	"image/vmimport/ovf.go":         "runs in the CLI's process",
 	"network/hostnic/hostnic.go":    "owner mark of a link",
 	"share/hostmount/fstab.go":      "runs in the CLI's process",

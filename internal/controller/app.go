@@ -304,8 +304,10 @@ func (p *Planner) syncInstance(app *catalogv1.App, m *catalogv1.Machine) *catalo
 	if next.Meta.Labels = app.GetMeta().GetLabels(); !maps.Equal(m.GetMeta().GetLabels(), next.GetMeta().GetLabels()) {
 		why = "has new labels"
 	}
-	if m.GetRun().GetDesired() != app.GetDesired() {
-		next.Run.Desired, next.Run.ForceStop = app.GetDesired(), false
+	switch ended, _ := appplan.HasEnded(m); {
+	case ended && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING:
+	case ended || m.GetRun().GetDesired() != app.GetDesired():
+		next.Run.Desired, next.Run.ForceStop, next.InstanceOf.Result = app.GetDesired(), false, nil
 		why = "has new desired state " + record.FormatEnum(app.GetDesired())
 	}
 	if image := p.nextImage(app, next); image != m.GetInstanceOf().GetNextImageId() {
@@ -451,8 +453,8 @@ func (p *Planner) onLostServer(m *catalogv1.Machine) bool {
 // update are timed with the leader's clock. The leader does not observe all other instances, so a wrong
 // clock on their servers can skip or double the wait.
 func (p *Planner) isSettled(app *catalogv1.App, m *catalogv1.Machine) bool {
-	if !record.Healthy(m) {
-		return false
+	if _, succeeded := appplan.HasEnded(m); !record.Healthy(m) {
+		return succeeded
 	}
 	if app.GetUpdating() && m.GetInstanceOf().GetRevision() == app.GetRevision() {
 		return p.statusOlderThan(m, appplan.MinHealthyTime)

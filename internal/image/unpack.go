@@ -27,6 +27,12 @@ var codecs = []codec{
 	{"xz", "\xfd7zXZ\x00", openXZ},
 	{"zstd", "\x28\xb5\x2f\xfd", openZstd},
 	{"bzip2", "BZh", openBzip2},
+	{"lzop", "\x89LZO\x00\r\n\x1a\n", rejectLZO},
+}
+
+// rejectLZO recognizes the former default of vzdump, so that such a file is not taken for a raw disk.
+func rejectLZO([]byte, io.Reader) (io.Reader, func(), error) {
+	return nil, nil, notImagef("the file is compressed with LZO: decompress it with `lzop -d` first")
 }
 
 // decompressor reads the content of a compressed file. Its errors distinguish corrupt data from

@@ -145,7 +145,7 @@ func openTunnel(ctx context.Context, conn net.Conn, r request) error {
 	}
 	var answer [1]byte
 	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		return err
+		return fmt.Errorf("wait for the workload to accept a connection on port %d: %w", r.GuestPort, err)
 	}
 	switch answer[0] {
 	case tunnelReady:

@@ -298,12 +298,17 @@ func checkHostAccess(st *catalog.State, project *catalogv1.Project, w catalog.Wr
 	return checkGrants(st, project, is, w)
 }
 
+// starts reports whether a write starts or restarts a machine.
+func starts(old, m *catalogv1.Machine) bool {
+	return record.ToRun(m) && !record.ToRun(old) || record.Restarting(m.GetAssignment()) && !record.Restarting(old.GetAssignment())
+}
+
 // checkGrants rejects a write that adds the use of a host feature for which the project has no grant, or that starts
 // a machine whose grant has been withdrawn.
 func checkGrants(st *catalog.State, project *catalogv1.Project, is Object, w catalog.Write) error {
 	had := tenancy.NeedsOf(st, w.Old)
 	var required []argonv1.HostAccess
-	if m, ok := w.New.(*catalogv1.Machine); ok && record.ToRun(m) && !record.ToRun(w.Old.(*catalogv1.Machine)) {
+	if m, ok := w.New.(*catalogv1.Machine); ok && starts(w.Old.(*catalogv1.Machine), m) {
 		required = m.GetRequiredGrants()
 	}
 	for _, need := range tenancy.NeedsOf(st, w.New) {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
@@ -80,6 +82,9 @@ func TestMachineMethodsRejectInstances(t *testing.T) {
 			if f := method.Input().Fields().ByName(name); f != nil {
 				req.Set(f, protoreflect.ValueOfString(value))
 			}
+		}
+		if method.Name() == "ExecInMachine" {
+			proto.Merge(req, &argonv1.ExecInAppRequest{Start: &argonv1.ExecInAppRequest_Start{Name: "db", Command: []string{"true"}}})
 		}
 		// In gRPC, unary and streaming methods share a wire format, so a bidirectional stream can
 		// call any method.

@@ -205,6 +205,19 @@ func TestRestoreGrantsNoWithdrawnAccess(t *testing.T) {
 	}
 }
 
+func TestRestoreReplacesTheDiskOfAStoppedMachine(t *testing.T) {
+	w := newBackupSite(t)
+	w.addMachine(w.root.in("shop"), inDefaultNetwork)
+	old := catalog.Named(&w.current("shop").Volumes, "db").GetMeta().GetId()
+	w.run(w.shop, "CreateBackup", `{"name": "volume/db"}`)
+	w.run(w.shop, "RestoreBackup", `{"name": "volume/db", "options": {"replace": true}}`)
+	st := w.current("shop")
+	restored, disks := catalog.Named(&st.Volumes, "db").GetMeta().GetId(), catalog.Named(&st.Machines, "db").GetSpec().GetVolumeIds()
+	if restored == old || !slices.Equal(disks, []string{restored}) {
+		t.Errorf("got disks %v, want the restored volume %s instead of %s", disks, restored, old)
+	}
+}
+
 func TestRestoredMachineDependsOnItsGrants(t *testing.T) {
 	w := newBackupSite(t)
 	const grants = `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"%s]}}`

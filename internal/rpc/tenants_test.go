@@ -80,6 +80,19 @@ func (w *tenants) member(name string, role authz.Role, project string) actor {
 	return w.bearer(w.anonymous().ok("Login", `{"linkToken": %q}`, w.link(name)).get("token")).in(project)
 }
 
+// runAllOn starts every machine, and assigns it to a server as the controller would.
+func (w *tenants) runAllOn(serverID string) {
+	st, err := w.env.CurrentState(w.t.Context())
+	w.must(err)
+	for id := range st.Machines.All() {
+		_, err := w.store.Machines.Update(w.t.Context(), id, func(m *catalogv1.Machine) error {
+			m.Run.Desired, m.Assignment.ServerId = argonv1.DesiredState_DESIRED_STATE_RUNNING, serverID
+			return nil
+		})
+		w.must(err)
+	}
+}
+
 func (w *tenants) link(user string) string {
 	_, token, _ := strings.Cut(w.root.ok("CreateLoginLink", `{"user": %q}`, user).get("url"), "#link=")
 	return token

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -156,4 +157,40 @@ func TestComposeHandover(t *testing.T) {
 			t.Fatalf("the volume has %q, want %q", got, step.want)
 		}
 	}
+}
+
+// TestRestartPolicies counts the starts of services that exit with the code in their environment.
+func TestRestartPolicies(t *testing.T) {
+	t.Parallel()
+	c := startImageCluster(t)
+	c.dir = composeProject(t, c.Cluster)
+	service := func(restart string, code int) string {
+		return fmt.Sprintf("{image: 'busybox:test', restart: '%s', expose: [80], command: [/bin/sh, -c, 'echo began; exit %d']}", restart, code)
+	}
+	expect := func(name string, starts int, done, failed uint32) {
+		t.Helper()
+		c.Eventually(name+" stays stopped", func() bool {
+			v, err := c.View(c.S(1), name)
+			return err == nil && v.GetStatus().GetDone() == done && v.GetStatus().GetFailed() == failed &&
+				v.GetStatus().GetInstances()[0].GetStatus().GetAssignedServerId() == ""
+		})
+		if got := strings.Count(c.Argon(c.S(1), "app", "logs", name), "began"); got != starts {
+			t.Errorf("%s has started %d times, want %d", name, got, starts)
+		}
+	}
+	c.write("compose.yaml", "{name: shop, services: {init: %s}}", service("on-failure", 0))
+	c.prints("apply -f .", "")
+	expect("shop-init", 1, 1, 0)
+	c.prints("apply -f .", "nothing to change")
+	c.prints("app start shop-init", "1 done")
+	expect("shop-init", 2, 1, 0)
+
+	c.write("compose.yaml", "{name: shop, services: {once: %s, thrice: %s}}", service("no", 3), service("on-failure:2", 3))
+	c.refuses("apply -f .", "exit status 3")
+	expect("shop-once", 1, 0, 1)
+	expect("shop-thrice", 3, 0, 1)
+	c.prints("app stop shop-once", "")
+	c.refuses("app start shop-once", "exit status 3")
+	expect("shop-once", 2, 0, 1)
+	c.prints("app update shop-thrice --restart always -- /bin/sh -c cat>/dev/null</dev/ptmx", "1 of 1")
 }

@@ -112,17 +112,21 @@ func (c imageCluster) startRegistry() *httptest.Server {
 	template := &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(devcluster.LANAddress)}, NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
 	must(c.T, err)
-	quiet := log.New(io.Discard, "", 0)
-	images := registry.New(registry.Logger(quiet))
-	server := &httptest.Server{TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}}}
-	server.Config = &http.Server{ErrorLog: quiet, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	images := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
+	return c.serveTLS(tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, func(w http.ResponseWriter, r *http.Request) {
 		if _, password, _ := r.BasicAuth(); password != registryPassword {
 			w.Header().Set("WWW-Authenticate", "Basic")
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
 		images.ServeHTTP(w, r)
-	})}
+	})
+}
+
+// serveTLS starts an HTTPS server that the cluster's servers can reach.
+func (c imageCluster) serveTLS(certificate tls.Certificate, handler http.HandlerFunc) *httptest.Server {
+	server := &httptest.Server{TLS: &tls.Config{Certificates: []tls.Certificate{certificate}}}
+	server.Config = &http.Server{ErrorLog: log.New(io.Discard, "", 0), Handler: handler}
 	must(c.T, c.AtClients(func() (err error) {
 		server.Listener, err = net.Listen("tcp", net.JoinHostPort(devcluster.LANAddress, "0"))
 		return err

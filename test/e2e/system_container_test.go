@@ -151,7 +151,7 @@ func TestSystemContainerLifecycle(t *testing.T) {
 	c.do("machine rm uno --force --yes")
 
 	drained := c.Running(c.s, "two")
-	c.do("server drain " + drained)
+	c.do("server drain --yes " + drained)
 	c.Running(c.s, "two", drained)
 	c.booted("two")
 	c.do("machine rm two --force --yes")

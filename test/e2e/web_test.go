@@ -24,7 +24,10 @@ func TestWebScenario(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3, Netns: true}), "scenario",
+	root := filepath.Join(t.TempDir(), "root.tar")
+	run(t, "sh", "-ec", `cd "${1%/*}"; mkdir bin sbin; cp "$0" bin; ln -s busybox bin/sh; ln -s ../bin/busybox sbin/init
+		tar cf "$1" bin sbin`, busybox, root)
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3, Netns: true}), "scenario", "ARGON_TEST_ROOT_ARCHIVE="+root,
 		"ARGON_TEST_IMAGE="+harness.TinyImage(t), "ARGON_TEST_BUSYBOX="+busybox)
 }
 

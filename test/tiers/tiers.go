@@ -68,6 +68,8 @@ var Long = []string{
 	"TestConsoleIP", "TestConsoleIPFamilies", "TestConsoleCertificate",
 	// Routes with Pebble, with Prometheus, and on four servers.
 	"TestRouteCertificates", "TestPrometheusApp", "TestRouteFaults",
+	// This test runs a real registry.
+	"TestRegistryTokens",
 	// These tests build and boot Debian in containers.
 	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport",
 	// These tests drive a browser for several minutes.

@@ -110,6 +110,19 @@ test("run an app, follow its logs, open a shell, update it and roll back", async
   await expectShell(page);
 });
 
+test("run a system container and use its console", async ({ page }) => {
+  await page.goto("/storage/images");
+  await perform(page, "Upload image", { Name: "small", Type: "root-disk", File: setting("ROOT_ARCHIVE") });
+  await expect(row(page, "small").last()).toContainText("ready");
+  await page.goto("/machines/new");
+  await submit(page, { Name: "box", Source: "container", "Root file system image": "small", Memory: "64MiB" });
+  await expectState(page, "running");
+  await expect(fact(page, "Type")).toHaveText("System container");
+  await link(page, "Serial console").click();
+  await expectShell(page);
+  argon("machine", "rm", "box", "--force", "--yes");
+});
+
 test("a singleton has one instance", async ({ page }) => {
   await page.goto("/apps");
   await button(page, "Run app").click();

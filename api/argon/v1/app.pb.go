@@ -295,7 +295,8 @@ type AppStatus struct {
 	DesiredInstances uint32 `protobuf:"varint,17,opt,name=desired_instances,json=desiredInstances,proto3" json:"desired_instances,omitempty"`
 	// The image's name.
 	Image string `protobuf:"bytes,18,opt,name=image,proto3" json:"image,omitempty"`
-	// For a job: the numbers of tasks that have completed and that have failed permanently.
+	// For a job: the numbers of tasks that have completed and that have failed permanently. For any other app: the
+	// numbers of instances that Container.restart keeps stopped, after the exit code 0 and after other codes.
 	Done   uint32 `protobuf:"varint,19,opt,name=done,proto3" json:"done,omitempty"`
 	Failed uint32 `protobuf:"varint,20,opt,name=failed,proto3" json:"failed,omitempty"`
 	// The next scheduled run of a cron job.

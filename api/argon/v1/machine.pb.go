@@ -1765,7 +1765,8 @@ type InstanceOf struct {
 	// run field is 0, the instance is not a task and is restarted whenever it exits.
 	Run      uint32 `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
 	Attempts uint32 `protobuf:"varint,7,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// The result of the task's last attempt. Unset if none has ended.
+	// The result of the task's last attempt. Unset if none has ended. For any other instance, it is set while
+	// Container.restart keeps the instance stopped.
 	Result *TaskResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
 	// Set if several instances of the app may run at the same time, that is, if the app is not a
 	// singleton.
@@ -3031,8 +3032,13 @@ type Container struct {
 	// For a system container: the distribution configures its NICs, resolver and host name, as in a virtual machine.
 	// By default, Argon does so at each start.
 	OwnNetworkConfig bool `protobuf:"varint,81,opt,name=own_network_config,json=ownNetworkConfig,proto3" json:"own_network_config,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// For an app that is not a job: which exits restart an instance, as in Docker. "always", the default, means all of them.
+	// "no" means none. "on-failure" means those with a code other than 0, and "on-failure:N" at most N of them in a row.
+	// An instance that is not restarted stays stopped until its app is started or updated. Failures of its server, its
+	// storage or its health check always restart it.
+	Restart       string `protobuf:"bytes,82,opt,name=restart,proto3" json:"restart,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -3350,6 +3356,13 @@ func (x *Container) GetOwnNetworkConfig() bool {
 		return x.OwnNetworkConfig
 	}
 	return false
+}
+
+func (x *Container) GetRestart() string {
+	if x != nil {
+		return x.Restart
+	}
+	return ""
 }
 
 // TmpfsMount is a file system in memory. Its content counts towards the container's memory limit.
@@ -5533,7 +5546,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bxen_mode\x18\x0f \x01(\x0e2\x11.argon.v1.XenModeR\axenMode\x12\x19\n" +
 	"\bcpu_type\x18\x10 \x01(\tR\acpuType\x12.\n" +
 	"\bwatchdog\x18\x11 \x01(\x0e2\x12.argon.v1.WatchdogR\bwatchdog\x12)\n" +
-	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\xa9\x0e\n" +
+	"\ahyper_v\x18\x12 \x01(\x0e2\x10.argon.v1.HyperVR\x06hyperV:\x04\xe8\xb5\x18\x01\"\x84\x0f\n" +
 	"\tContainer\x12*\n" +
 	"\bimage_id\x18\x01 \x01(\tB\x0f\x9a\xb5\x18\v\n" +
 	"\x05image\x10\x03\x18\x01R\aimageId\x12\x18\n" +
@@ -5589,7 +5602,8 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"api_access\x18O \x01(\bB\x04\xe0\xb5\x18\vR\tapiAccess\x12\x16\n" +
 	"\x06system\x18P \x01(\bR\x06system\x12,\n" +
-	"\x12own_network_config\x18Q \x01(\bR\x10ownNetworkConfig\x1a:\n" +
+	"\x12own_network_config\x18Q \x01(\bR\x10ownNetworkConfig\x12Y\n" +
+	"\arestart\x18R \x01(\tB?\xbaH0r.2,^(|always|no|on-failure(:[1-9][0-9]{0,5})?)$\x8a\xb6\x18\b\x12\x06alwaysR\arestart\x1a:\n" +
 	"\fSysctlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +

@@ -59,13 +59,26 @@ func oomScoreAdj(m *catalogv1.Machine, s *argonv1.Server) int {
 // exitCoder is implemented by guests that have an exit code.
 type exitCoder interface{ Code() int }
 
-// recordTaskResult records the result of a job's task and sets its desired state to stopped, so
+// exitCode returns a guest's exit code, or -1 if it has none.
+func exitCode(g *guest) int {
+	if e, ok := g.handle.(exitCoder); ok {
+		return e.Code()
+	}
+	return -1
+}
+
+// staysStopped reports whether the restart policy of an instance forbids a restart after its guest has exited.
+func (rc *Reconciler) staysStopped(m *catalogv1.Machine, g *guest) bool {
+	rc.table.mu.Lock()
+	restarts := rc.table.machine(m.GetMeta().GetId()).recentCrashes(rc.Now())
+	rc.table.mu.Unlock()
+	return record.IsInstance(m) && appplan.StaysStopped(m.GetSpec().GetContainer().GetRestart(), exitCode(g), int(restarts))
+}
+
+// recordTaskResult records the result of a job's task, or of an instance that stays stopped. It sets its desired state to stopped, so
 // that it is not restarted.
 func (rc *Reconciler) recordTaskResult(ctx context.Context, m *catalogv1.Machine, g *guest) error {
-	end := &argonv1.TaskResult{Code: -1, Description: g.handle.ExitReason(), Time: timestamppb.New(rc.Now())}
-	if e, ok := g.handle.(exitCoder); ok {
-		end.Code = int32(e.Code())
-	}
+	end := &argonv1.TaskResult{Code: int32(exitCode(g)), Description: g.handle.ExitReason(), Time: timestamppb.New(rc.Now())}
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
 		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {

@@ -67,7 +67,7 @@ func (rc *Reconciler) reap(ctx context.Context, m *catalogv1.Machine, g *guest, 
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
 	switch last := rc.table.statusOf(g); {
-	case unrequested && m.GetInstanceOf().GetRun() > 0:
+	case unrequested && (m.GetInstanceOf().GetRun() > 0 || allowed && rc.staysStopped(m, g)):
 		if err := rc.recordTaskResult(ctx, m, g); err != nil {
 			return err
 		}

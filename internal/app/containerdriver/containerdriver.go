@@ -415,10 +415,10 @@ type Executor interface {
 	Exec(ctx context.Context, o container.ExecOptions) (container.Exit, error)
 }
 
-// Code returns the main process's exit code, or -1 if it is unknown or the health check failed.
+// Code returns the main process's exit code, or -1 if it is unknown or Argon has ended the container.
 func (g *guest) Code() int {
 	exit, err := g.Exit()
-	if err != nil || exit.Error != "" || exit.HealthFailure != "" {
+	if err != nil || exit.Error+exit.HealthFailure+exit.StorageFailure != "" || exit.At.IsZero() {
 		return -1
 	}
 	return exit.Code

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"unicode/utf8"
 
 	"github.com/compose-spec/compose-go/v2/types"
@@ -94,6 +95,10 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		}
 		advice = ", or " + hostPathAdvice
 	}
+	copyAdvice := "use a named volume and copy the files into it"
+	if !m.isRelative() && c.seed != nil {
+		copyAdvice = "give a relative path to have it copied into a volume"
+	}
 	if !inProject && (m.Source == "/" || onHost) {
 		c.fail(key, "%s belongs to the host and cannot be mounted: remove it%s", name, advice)
 		return
@@ -101,7 +106,8 @@ func (c *converter) mountLocalPath(mounts []mount) {
 	writable := slices.ContainsFunc(mounts, func(m mount) bool { return !m.ReadOnly })
 	files, err := readLocalFiles(m.Source)
 	binary := !strings.HasPrefix(m.Target, "/etc/") && slices.ContainsFunc(files, localFile.isBinary)
-	holdsData := writable && !m.isSourceCode() && (binary || errors.Is(err, errTooLarge))
+	canSeed := c.seed != nil && m.isRelativeDirectory()
+	holdsData := writable && !m.isSourceCode() && (binary || errors.Is(err, errTooLarge) || canSeed && c.wasUsedByContainer(m.Source))
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && (m.Source == "/etc/localtime" || m.Source == "/etc/timezone"):
 		c.warn(key, "%s is not available and is not mounted: set the variable TZ instead", name)
@@ -109,14 +115,14 @@ func (c *converter) mountLocalPath(mounts []mount) {
 		c.fail(key, "%s does not exist: create it, or use a named volume%s", name, advice)
 	case errors.Is(err, errTooLarge) && !slices.ContainsFunc(mounts, func(m mount) bool { return !m.isSourceCode() }):
 		c.warn(key, "%s is not mounted, because it %v: the image that is built from it must contain it", name, err)
-	case holdsData && c.seed != nil && m.isRelativeDirectory():
+	case holdsData && canSeed:
 		c.mountData(name, mounts)
 	case errors.Is(err, errTooLarge):
-		c.fail(key, "%s %v: add the files to the image, or use a named volume and copy them into it%s", name, err, advice)
+		c.fail(key, "%s %v: add the files to the image, or %s%s", name, err, copyAdvice, advice)
 	case err != nil && !missing:
 		c.fail(key, "%v", err)
 	case holdsData:
-		c.fail(key, "%s appears to hold data, which the service could not update: copy it into a named volume, or add :ro%s", name, advice)
+		c.fail(key, "%s appears to hold data, which the service could not update: add :ro, or %s%s", name, copyAdvice, advice)
 	default:
 		if len(files) > 0 {
 			c.warnIfOutside(key, m.Source)
@@ -125,8 +131,41 @@ func (c *converter) mountLocalPath(mounts []mount) {
 			c.mountFile(name, files[0], mounts)
 		} else {
 			c.mountDirectory(name, writable, files, mounts)
+			if len(files) == 0 && advice != "" {
+				c.warn(key, "if the files of %s are on a NAS or on the servers, %s", name, hostPathAdvice)
+			}
 		}
 	}
+}
+
+// wasUsedByContainer reports whether a directory has traits that configs would lose, and that a checkout does not have:
+// an empty subdirectory, or an owner other than root and the owner of the project.
+func (c *converter) wasUsedByContainer(dir string) (used bool) {
+	own := ownerOf(os.Stat(c.project.WorkingDir))
+	_ = filepath.WalkDir(dir+"/.", func(name string, entry fs.DirEntry, err error) error { // readLocalFiles reports errors.
+		if err != nil {
+			return err
+		}
+		if owner := ownerOf(entry.Info()); owner != 0 && owner != own {
+			used = true
+		} else if entry.IsDir() && entry.Name() != "." {
+			entries, _ := os.ReadDir(name)
+			used = len(entries) == 0
+		}
+		if used {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return used
+}
+
+// ownerOf returns the user ID of a file, or 0 after an error.
+func ownerOf(info fs.FileInfo, err error) uint32 {
+	if err != nil {
+		return 0
+	}
+	return info.Sys().(*syscall.Stat_t).Uid
 }
 
 // filesVolumeSize is the size of the volume that holds the writable files of an instance.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -87,7 +88,9 @@ func TestConvert(t *testing.T) {
 		{"health check", web("healthcheck: {test: a b, retries: 5}"), `- /bin/sh - -c - a b interval: 30s timeout: 30s retries: 5`, ""},
 		{"image's health check", web("healthcheck: {disable: false}"), `imageId: app health: noRestart: true updateOrder`, ""},
 		{"job", web("depends_on: {init: {condition: service_completed_successfully}}") + "  init: {image: app, restart: 'on-failure:3'}", `tasks: 1 retries: 3 .*condition: completed`, ""},
-		{"server without restarts", web("restart: 'no', ports: ['80:80']"), `instances: 1`, "restarts after every exit"},
+		{"routed server without restarts", web("restart: 'no', x-argon: {routes: [{host: a.example.com, port: 80}]}"), `instances: 1`, ""},
+		{"server without restarts", web("restart: 'no', ports: ['80:80']"), `instances: 1.*restart: "no"`, ""},
+		{"limited restarts", web("restart: 'on-failure:3'"), `restart: on-failure:3`, ""},
 		{"ports", web("ports: ['127.0.0.1:53-54:63-64/udp', '80']"), `clusterPort: 54 guestPort: 64 udp: true address: 127.0.0.1 - clusterPort: [23]\d{4} guestPort: 80`, "port 80 is published as"},
 		{"kernel modules", web("volumes: ['/lib/modules:/lib/modules']"), ``, "load them on the servers"},
 		{"internal network", web("networks: [a, b]") + "networks: {a: {internal: true}, b: {external: true}}", `networkId: b .*networkId: my-shop-a .*name: b external: true`, ""},
@@ -195,6 +198,27 @@ func TestConvertErrors(t *testing.T) {
 	} {
 		if _, err := convert(t, text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\ngot error %v, want %q", text, err, want)
+		}
+	}
+}
+
+// Configs have no owners and no empty directories, so a directory that has them is copied instead.
+func TestDirectoriesThatHoldData(t *testing.T) {
+	for script, isData := range map[string]bool{
+		"true": false, "echo a >a": false, "mkdir d; echo a >d/a": false,
+		"mkdir d": true, "echo a >a; mkdir -p d/e": true, "chown 1234 .": true, "echo a >a; chown 1234 a": true,
+	} {
+		if strings.Contains(script, "chown") && os.Geteuid() != 0 {
+			continue
+		}
+		dir, seeded := filepath.Join(t.TempDir(), "shop"), false
+		if out, err := exec.Command("sh", "-ec", "mkdir -p $0/data; cd $0/data; "+script, dir).CombinedOutput(); err != nil {
+			t.Fatal(err, string(out))
+		}
+		files := []*argonv1.ManifestFile{{Name: "compose.yaml", Content: []byte(web("volumes: [./data:/data]"))}}
+		_, err := Convert(t.Context(), Options{Dir: dir, Files: files, Seed: func(Seed) { seeded = true }})
+		if err != nil || seeded != isData {
+			t.Errorf("%s: copied as data: %v, error: %v", script, seeded, err)
 		}
 	}
 }

@@ -31,6 +31,11 @@ const (
 	defaultCPUShares = 1024
 )
 
+// isServer reports whether the project expects a service to keep running.
+func (s *service) isServer(project *types.Project) bool {
+	return len(s.Ports)+len(s.Expose) > 0 || s.routes() != nil || s.isAwaited(project, types.ServiceConditionHealthy)
+}
+
 // setMode decides between a replicated app, an app on every server and a job.
 func (s *service) setMode(project *types.Project) {
 	count := s.uint32(s.key("deploy.replicas"), int64(s.GetScale()))
@@ -48,14 +53,19 @@ func (s *service) setMode(project *types.Project) {
 			s.spec.Job.Retries = cmp.Or(attempts, unlimitedRetries)
 		}
 		return
-	case policy == types.RestartPolicyNo && len(s.Ports)+len(s.Expose) == 0 && !s.isAwaited(project, types.ServiceConditionHealthy):
+	case policy == types.RestartPolicyNo && !s.isServer(project):
 		s.spec.Job = &argonv1.Job{Tasks: count}
 		return
 	default:
 		s.spec.Instances = &count
 	}
-	if policy == types.RestartPolicyNo || policy == types.RestartPolicyOnFailure || attempts > 0 {
-		s.warn(s.key("restart"), "the service restarts after every exit: to run it to completion, set deploy.mode to replicated-job")
+	switch {
+	case policy == types.RestartPolicyOnFailure && attempts > 0:
+		s.container.Restart = fmt.Sprintf("%s:%d", policy, attempts)
+	case policy == types.RestartPolicyNo, policy == types.RestartPolicyOnFailure:
+		s.container.Restart = policy
+	case attempts > 0:
+		s.warn(s.key("deploy.restart_policy"), "max_attempts is ignored, because it applies only to the condition on-failure")
 	}
 }
 

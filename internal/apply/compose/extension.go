@@ -67,13 +67,18 @@ type routeExtension struct {
 	Allow []string `json:"allow"`
 }
 
+// routes returns the unchecked value at routesKey, or nil.
+func (s *service) routes() any {
+	fields, _ := s.Extensions[extensionKey].(map[string]any)
+	return fields[routesKey]
+}
+
 // addRoutes adds the routes in a service's extension.
 func (c *converter) addRoutes(s *service) {
-	fields, _ := s.Extensions[extensionKey].(map[string]any)
 	var extension struct {
 		Routes []routeExtension `json:"routes"`
 	}
-	c.readExtension(s.key(), types.Extensions{extensionKey: map[string]any{routesKey: fields[routesKey]}}, &extension)
+	c.readExtension(s.key(), types.Extensions{extensionKey: map[string]any{routesKey: s.routes()}}, &extension)
 	for i, r := range extension.Routes {
 		origin := s.key(extensionKey, routesKey, strconv.Itoa(i))
 		name, host, prefix := record.ParseRoute(r.Host)

@@ -251,6 +251,8 @@ var appColumns = []output.Column[*argonv1.App]{
 			if v.GetStatus().GetFailed() > 0 {
 				c = output.Cell{Text: fmt.Sprintf("%s, %d failed", c.Text, v.GetStatus().GetFailed()), Color: output.Red}
 			}
+		case v.GetStatus().GetDone() > 0:
+			c.Text += fmt.Sprintf(", %d done", v.GetStatus().GetDone())
 		case v.GetStatus().GetHealthy() == v.GetStatus().GetDesiredInstances():
 			c.Color = output.Green
 		default:

@@ -8,7 +8,7 @@ var flagGroups = []command.FlagGroup{
 	{
 		Title: "Container", Flags: []string{
 			"image", "pull", "entrypoint", "remove-entrypoint", "workdir", "env", "env-file", "remove-env", "init",
-			"terminal", "stdin-open", "stop-signal",
+			"terminal", "stdin-open", "stop-signal", "restart",
 		},
 	},
 	{

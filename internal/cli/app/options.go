@@ -41,6 +41,7 @@ func (o *optionFlags) add(cmd *cobra.Command) {
 	f.BoolVar(&o.plain.ApiAccess, "api-access", false, "let the app reach the API and the metrics through the HTTP proxy 127.0.0.1:17440")
 	f.BoolVar(&o.plain.NoNewPrivileges, "no-new-privileges", false, "ignore setuid bits and file capabilities")
 	f.StringVar(&o.plain.StopSignal, "stop-signal", "", "stop instances with `SIGNAL` (default: the image's stop signal, or SIGTERM)")
+	f.StringVar(&o.plain.Restart, "restart", "", "restart `POLICY` of the instances: always, no, on-failure or on-failure:N (default always)")
 	f.StringVar(&o.plain.Hostname, "hostname", "",
 		"host `NAME` inside the container, which may contain {instance} (default: the instance's name)")
 	f.StringVar(&o.plain.DomainName, "domainname", "", "`DOMAIN` of the container's fully qualified host name")
@@ -63,6 +64,7 @@ func (o *optionFlags) read(given func(string) bool, c *argonv1.Container) error 
 		"host-network":       func() { c.HostNetwork = o.plain.GetHostNetwork() },
 		"no-new-privileges":  func() { c.NoNewPrivileges = o.plain.GetNoNewPrivileges() },
 		"stop-signal":        func() { c.StopSignal = o.plain.GetStopSignal() },
+		"restart":            func() { c.Restart = o.plain.GetRestart() },
 		"hostname":           func() { c.Hostname = o.plain.GetHostname() },
 		"domainname":         func() { c.DomainName = o.plain.GetDomainName() },
 		"shm-size":           func() { c.ShmBytes = uint64(o.shm) },
@@ -139,6 +141,7 @@ func formatOptions(c *argonv1.Container) string {
 		}
 	}
 	add("stop-signal", c.GetStopSignal())
+	add("restart", c.GetRestart())
 	add("hostname", c.GetHostname())
 	add("domainname", c.GetDomainName())
 	add("shm-size", formatSize(c.GetShmBytes()))

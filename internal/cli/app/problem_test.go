@@ -42,3 +42,12 @@ func TestWaitOutlastsACrashLoop(t *testing.T) {
 		t.Errorf("stable just after the first start: %v; a minute later: %v", early, late)
 	}
 }
+
+func TestWaitEndsWhenAnInstanceStaysStopped(t *testing.T) {
+	v := &argonv1.App{Status: &argonv1.AppStatus{Updating: true, UpdatePaused: true, DesiredInstances: 1, Failed: 1}}
+	w := &appWait{}
+	w.flags.Timeout, w.started = time.Hour, time.Now()
+	if _, err := w.check(v, w.started); err == nil {
+		t.Error("the wait continues")
+	}
+}

@@ -147,6 +147,9 @@ func (w *appWait) check(app *argonv1.App, now time.Time) (bool, error) {
 			"`argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
 			noun, w.name, app.GetStatus().GetProblem())
 	}
+	if s := app.GetStatus(); app.GetSpec().GetJob() == nil && s.GetFailed() > 0 && (!s.GetUpdating() || s.GetUpdatePaused()) {
+		return false, fmt.Errorf("%s %s: %s (see `argon app logs %[2]s`)", noun, w.name, s.GetProblem())
+	}
 	if looks := progressLine(app); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now
 	}
@@ -200,7 +203,7 @@ func AtDesiredState(app *argonv1.App) bool {
 		return app.GetStatus().GetRunEnded() != nil || job.GetSchedule() != ""
 	}
 	if app.GetStatus().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-		return app.GetStatus().GetHealthy() == app.GetStatus().GetDesiredInstances() &&
+		return app.GetStatus().GetHealthy()+app.GetStatus().GetDone() == app.GetStatus().GetDesiredInstances() &&
 			len(app.GetStatus().GetInstances()) == int(app.GetStatus().GetDesiredInstances())
 	}
 	for _, m := range app.GetStatus().GetInstances() {

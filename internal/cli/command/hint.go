@@ -44,7 +44,7 @@ var verbs = []hint{
 	{words: []string{"copy", "cp", "clone"}, commands: []string{"clone"}},
 	{words: []string{"cloudinit", "first-boot"}, commands: []string{"cloud-init"}},
 	{words: []string{"move", "relocate"}, commands: []string{"migrate"}},
-	{words: []string{"exec", "shell", "ssh", "enter", "login", "attach"}, commands: []string{"console"}},
+	{words: []string{"shell", "ssh", "enter", "login", "attach"}, commands: []string{"console", "exec"}},
 	{words: []string{"spice", "viewer", "display", "screen"}, commands: []string{"vnc"}},
 	{words: []string{"log", "logs"}, commands: []string{"console"}},
 	{words: []string{"evacuate", "maintenance", "cordon"}, commands: []string{"server drain", "drain"}},

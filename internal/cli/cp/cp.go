@@ -45,7 +45,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	c := copier{sess: sess}
 	cmd := &cobra.Command{
 		Use:   "cp SOURCE DESTINATION",
-		Short: "Copy files to or from an app, a system container, a volume or a share",
+		Short: "Copy files to or from a container, a volume or a share",
 		Long: `Copies a file or a directory. Each side is a local path, APP:PATH,
 machine/NAME:PATH, volume/NAME:PATH or share/NAME:PATH.
 
@@ -112,7 +112,8 @@ func Seed(ctx context.Context, sess *session.Session, api *client.Client, dir, k
 		return c.run(ctx, to, filetool.Command(filetool.Seed, to.path), archive, io.Discard)
 	})
 	if errors.Is(err, filetool.ErrNotEmpty) {
-		sess.Warn([]string{fmt.Sprintf("%s was not copied, because %s %s already has files", dir, kind, name)})
+		sess.Warn([]string{fmt.Sprintf("%s was not copied, because %s %s already has files, which the services will use: "+
+			"to overwrite them, stop the services and run `argon cp -a %[1]s/. %[2]s/%[3]s:/`", dir, kind, name)})
 		return nil
 	}
 	return err

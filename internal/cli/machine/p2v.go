@@ -46,6 +46,16 @@ func (f *p2vFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.stop, "stop", "", "`COMMAND` to run on the source host before the final copy, to stop all writes")
 }
 
+// check rejects the flags that have no effect without --ssh.
+func (f *p2vFlags) check(cmd *cobra.Command) error {
+	for _, name := range []string{"ssh-command", "disk", "sudo", "last", "stop"} {
+		if f.host == "" && cmd.Flags().Changed(name) {
+			return command.Usagef(cmd, "--%s applies only to the import of a running host with --ssh", name)
+		}
+	}
+	return nil
+}
+
 // sourceHost returns the host to import, including the command that starts a shell on it.
 func (f *p2vFlags) sourceHost() p2v.Host {
 	words := append(strings.Fields(f.command), f.host)

@@ -80,7 +80,7 @@ all writes stopped, and the machine then replaces the host.`,
 	completion.Words(cmd, "format", transfer.ImageFormats...)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
 		settings, _, err := spec.read(cmd)
-		if err != nil {
+		if err := cmp.Or(err, running.check(cmd)); err != nil {
 			return err
 		}
 		proto.Merge(req.Spec, settings)

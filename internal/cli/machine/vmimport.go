@@ -54,10 +54,6 @@ func importFiles(
 	if boot := s.GetDirectBoot(); boot != nil {
 		boot.CommandLine = cmp.Or(boot.GetCommandLine(), had.GetDirectBoot().GetCommandLine())
 	}
-	if n := len(had.GetNetworks()); n > 1 && len(s.GetNetworks()) == 0 && hardware.WantsXen(s.GetModel()) {
-		return nil, fmt.Errorf("machine import: the machine has %d NICs, and on Xen each needs its own network: "+
-			"give --network %[1]d times", n)
-	}
 	var nics []p2v.NIC
 	for _, n := range had.GetNetworks() {
 		nic := p2v.NIC{MAC: n.GetMac()}
@@ -70,6 +66,11 @@ func importFiles(
 	}
 	if err := keepNICs(ctx, sess, c, s, nics); err != nil {
 		return nil, err
+	}
+	unconnected := slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return n.GetNetworkId() == "" })
+	if len(nics) > 1 && unconnected && (hardware.WantsXen(s.GetModel()) || record.IsSystemContainer(s)) {
+		return nil, fmt.Errorf("machine import: the machine has %d NICs, and on Xen and in a system container each needs its "+
+			"own network: give --network %[1]d times", len(nics))
 	}
 	return importMachine(ctx, sess, c, req, m.Uploads)
 }

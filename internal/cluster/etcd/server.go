@@ -240,7 +240,7 @@ func (s *Server) closeEmbedded() {
 		return
 	case <-time.After(drainTimeout):
 	}
-	s.stopClients()
+	s.background.Go(s.stopClients) // A handler may be waiting for etcd, which only HardStop ends.
 	select {
 	case <-closed:
 	case <-time.After(2 * s.Embedded.Server.Cfg.ElectionTimeout()): // Raft abandons a transfer after one timeout.

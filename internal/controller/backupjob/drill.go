@@ -124,7 +124,7 @@ func startProblem(st *catalog.State, w backupplan.Workload, needsAgent bool) str
 		return "the guest agent does not respond"
 	case w.App != nil && w.App.GetSpec().GetJob() == nil:
 		view := apps.View(st, w.App)
-		if view.GetStatus().GetHealthy() >= view.GetStatus().GetDesiredInstances() {
+		if view.GetStatus().GetHealthy()+view.GetStatus().GetDone() >= view.GetStatus().GetDesiredInstances() {
 			return ""
 		}
 		problem := cmp.Or(w.App.GetProblem(), w.App.GetWaitingFor())

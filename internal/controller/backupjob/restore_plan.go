@@ -78,7 +78,7 @@ func (p *plan) build(ctx context.Context, st *catalog.State) (err error) {
 	}
 	for id, m := range p.users {
 		if id != p.workloadID {
-			p.txn.Put(m)
+			p.txn.AllowRebinding().Put(m)
 		}
 	}
 	switch st, _ = p.txn.Preview(st); p.to.GetKind() {

@@ -318,3 +318,28 @@ func TestNoCgroups(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A container chooses the shape of its subtree. Fencing must still find its threads, and remove the subtree.
+func TestDelegatedSubtree(t *testing.T) {
+	tree := open(t, "")
+	if tree.Dirs().V2 == "" {
+		t.Skip("cgroup v2 is unavailable")
+	}
+	g, err := tree.Create("a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(tree.Dirs().V2, "a")
+	cmd, _ := start(t, g, `set -e; cd `+dir+`; for name in `+delegatedName+` $(seq -f %0250g 20); do mkdir $name; cd -P $name; done
+		mkdir t; echo threaded >t/cgroup.type; echo $$ >t/cgroup.procs; echo; while :; do :; done`)
+	if runnable, err := g.Runnable(); !runnable || err != nil {
+		t.Errorf("Runnable returned %v and %v for a busy loop", runnable, err)
+	}
+	if err := g.Destroy(); err != nil {
+		t.Fatal(err)
+	}
+	waitExited(t, cmd.Process.Pid)
+	if isDir(dir) {
+		t.Error("the cgroup remains")
+	}
+}

@@ -46,8 +46,8 @@ type record struct {
 
 // Install stores the files that are new to a directory, or whose Data has changed since the last call. It keeps all other
 // changes that were made in the directory, including deletions. If prune is set, it also removes the files that an earlier
-// call stored for the same source and this one omits. A file that has changed on both sides is first saved, and reported in
-// a warning.
+// call stored for the same source and this one omits, unless they were changed in the directory. A file that has changed
+// on both sides is first saved, and reported in a warning.
 //
 // Install can be interrupted at any point, and called concurrently with the same files. No symlink can lead out of dir.
 func Install(dir string, copies []Copy, prune bool) (warnings []string, _ error) {
@@ -100,10 +100,12 @@ func (in *installer) prune(copies []Copy) error {
 		if !own || slices.ContainsFunc(copies, func(c Copy) bool { return c.Name == r.Name }) {
 			continue
 		}
-		if err := in.saveUnless(r.Name, r.Digest); err != nil {
-			return err
+		outdated := []string{r.Name, recordOf(r.Name)}
+		if exists(in.Root, r.Name) && in.digestOf(r.Name) != r.Digest {
+			in.warnings = append(in.warnings, r.Name+" was removed at its source, and is kept because the container has changed it")
+			outdated = outdated[1:]
 		}
-		for _, remove := range []string{r.Name, recordOf(r.Name)} {
+		for _, remove := range outdated {
 			if err := in.Remove(remove); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}

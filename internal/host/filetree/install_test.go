@@ -21,6 +21,7 @@ func TestInstall(t *testing.T) {
 		{"both sides change", "", "a=2 sub/b=3", "saved=mine a=2 c=own sub/b=3", 1},
 		{"a source is removed", "rm .argon-copies/a.*", "a=2", "a=2 c=own", 0},
 		{"a source replaces the container's file", "", "a=2 c=1", "saved=own a=2 c=1", 1},
+		{"the source of a changed file is removed", "rm .argon-copies/c.*; echo mine >c", "a=2", "a=2 c=mine", 1},
 	} {
 		sh := func(script string) string {
 			out, err := exec.Command("sh", "-ec", "cd "+dir+"; "+script).CombinedOutput()

@@ -35,6 +35,22 @@ func DoInNewNetwork(f func() error) error {
 	})
 }
 
+// DoAsUser calls f with another effective user ID, and with unchanged capabilities. That user owns the user namespaces that
+// f creates. Goroutines do not inherit the ID.
+func DoAsUser(id uint32, f func() error) error {
+	return onDisposableThread(func() error {
+		const noSetuidFixup, unchanged = 1 << 2, ^uintptr(0) // SECBIT_NO_SETUID_FIXUP of capabilities(7)
+		if err := unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0); err != nil {
+			return fmt.Errorf("keep capabilities: %w", err)
+		}
+		// unix.Setresuid would change all threads.
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(id), unchanged); errno != 0 {
+			return fmt.Errorf("set the effective user ID to %d: %w", id, errno)
+		}
+		return f()
+	})
+}
+
 // onDisposableThread calls f on a thread that exits afterwards. It avoids the main thread, which
 // never exits, and whose namespaces appear in /proc/PID/ns.
 func onDisposableThread(f func() error) error {

@@ -187,7 +187,11 @@ func (x *extractor) replace(at string, h *tar.Header, content io.Reader) error {
 	if err := x.create(dir, temporary, h, content, missing == nil); err != nil {
 		return err
 	}
-	return os.NewSyscallError("rename", unix.Rename(dir+temporary, at))
+	err := unix.Rename(dir+temporary, at)
+	if errors.Is(err, unix.EBUSY) {
+		return errors.New("the file is a mount point: change its source instead")
+	}
+	return os.NewSyscallError("rename", err)
 }
 
 // create creates an entry other than a directory. name is relative to dir, which is the entry's parent and ends with a slash.

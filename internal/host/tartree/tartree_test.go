@@ -58,6 +58,12 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
+func TestFilesWithoutASizeAreRefused(t *testing.T) {
+	if Write(io.Discard, "/proc/self/status") == nil {
+		t.Error("the file was archived as empty")
+	}
+}
+
 func TestMerge(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	shell(t, from, `echo new >file; ln file hard; echo new >link; chmod 4755 file link; chmod 777 .`)

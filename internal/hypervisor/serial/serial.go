@@ -15,6 +15,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
 
@@ -25,6 +27,8 @@ const (
 	logSize = 1 << 20
 	// backlog is how many bytes a reader can fall behind before it loses output.
 	backlog = 256 << 10
+	// outputRate limits the output that is read, in bytes per second, because the daemon's work is outside the guest's limits.
+	outputRate = 1 << 20
 	// inputTimeout bounds how long a write waits for the guest to accept input.
 	inputTimeout = 5 * time.Second
 	// dialInterval is the pause between attempts to connect to the serial port.
@@ -121,11 +125,11 @@ func (c *Console) readOnce(ctx context.Context, done <-chan struct{}) {
 	c.mu.Lock()
 	c.conn = conn
 	c.mu.Unlock()
-	buf := make([]byte, 16<<10)
+	buf, throttle := make([]byte, 16<<10), rate.NewLimiter(outputRate, outputRate)
 	for {
 		n, err := conn.Read(buf)
 		c.publish(buf[:n])
-		if err != nil {
+		if err != nil || throttle.WaitN(ctx, n) != nil {
 			break
 		}
 	}

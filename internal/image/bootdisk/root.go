@@ -3,8 +3,10 @@ package bootdisk
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -25,7 +27,14 @@ func BuildRoot(ctx context.Context, disk *os.File, tree string, minBytes int64) 
 	if err := disk.Truncate(size); err != nil {
 		return err
 	}
-	return mkfsExt4(ctx, disk.Name(), size, "-d", tree, "-J", "size=64", "-E", lazyInitOptions+",lazy_journal_init=1")
+	if err := mkfsExt4(ctx, disk.Name(), size, "-d", tree, "-J", "size=64", "-E", lazyInitOptions+",lazy_journal_init=1"); err != nil {
+		return err
+	}
+	// Servers will mount the result, and a hostile tree can make mkfs.ext4 write a corrupt one without an error.
+	if out, err := exec.CommandContext(ctx, "e2fsck", "-f", "-n", disk.Name()).CombinedOutput(); err != nil {
+		return fmt.Errorf("the files do not form a valid ext4 file system: %w: %.500q", err, out)
+	}
+	return nil
 }
 
 // dataBytes returns the size of a file without its holes. A file such as /var/log/lastlog can span terabytes.

@@ -39,7 +39,7 @@ func (m *Machine) proxmoxContainer(f *chain.File, from io.Reader) error {
 		return err
 	}
 	if h, err := archive.Next(); err == nil && strings.HasSuffix(h.Name, "etc/vzdump/pct.fw") && h.Size > 0 {
-		m.note("the firewall rules in /etc/vzdump/pct.fw are not imported: see `argon firewall`")
+		m.note("the firewall rules in /etc/vzdump/pct.fw are not imported: recreate them as firewall rules of its network")
 	}
 	m.addRootArchive(f, "")
 	return nil
@@ -131,10 +131,12 @@ func (m *Machine) readProxmoxContainer(text string) error {
 	if err := m.newContainer(conf["arch"]); err != nil {
 		return err
 	}
-	m.Spec.MemoryBytes = 512 << 20
+	m.Spec.MemoryBytes, conf["unprivileged"] = 512<<20, cmp.Or(conf["unprivileged"], "0")
 	for _, key := range slices.SortedFunc(maps.Keys(conf), compareNumbered) {
 		if key := strings.TrimSpace(key); !strings.HasPrefix(key, "#") && !slices.Contains(proxmoxNeutral, key) {
-			m.applyProxmoxSetting(key, conf[key])
+			for value := range strings.SplitSeq(conf[key], "\n") {
+				m.applyProxmoxSetting(key, value)
+			}
 		}
 	}
 	if strings.Contains(text, "\n[") {
@@ -163,8 +165,13 @@ func (m *Machine) applyProxmoxSetting(key, value string) {
 	case "rootfs":
 		s.DiskBytes += proxmoxSize(options["size"])
 	case "mp":
-		if options["backup"] != "1" || strings.HasPrefix(value, "/") {
-			m.note("mount point %s at %.100q is not in the backup: copy its files with `argon cp`", key, options["mp"])
+		if strings.HasPrefix(value, "/") {
+			m.note("bind mount %s at %.100q is not imported, and a system container cannot mount host paths or a NAS: "+
+				"copy its files into the container, or run the service as an app", key, options["mp"])
+			return
+		}
+		if options["backup"] != "1" {
+			m.note("mount point %s at %.100q is not in the backup: copy its files into the container", key, options["mp"])
 			return
 		}
 		s.DiskBytes += proxmoxSize(options["size"])

@@ -120,6 +120,9 @@ func parseProxmox(text string) map[string]string {
 	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
 	for line := range strings.Lines(now) {
 		key, value, _ := strings.Cut(line, ":")
+		if strings.HasPrefix(key, "lxc.") { // Such keys can be repeated.
+			value = conf[key] + "\n" + strings.TrimSpace(value)
+		}
 		conf[key] = strings.TrimSpace(value)
 	}
 	return conf

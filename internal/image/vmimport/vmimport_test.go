@@ -205,7 +205,8 @@ func TestLXDExport(t *testing.T) {
 	must(t, err)
 	got, disks, err := open(t, export)
 	must(t, err)
-	const want = "3 2048 [uefi q35 virtio virtio utc 00:16:3e:4c:1e:02 00:16:3e:00:00:02] [the machine gets a new TPM"
+	const want = "3 2048 [uefi q35 virtio virtio utc 00:16:3e:4c:1e:02 00:16:3e:00:00:02] " +
+		"[the snapshots are not imported the machine gets a new TPM"
 	if !strings.HasPrefix(got, want) {
 		t.Errorf("%s, want %s", got, want)
 	}
@@ -235,12 +236,13 @@ func TestIncus(t *testing.T) {
 	}
 	expectError(t, "unpack disk", whole[:len(whole)-1535])
 	expectError(t, "--optimized-storage", export(strings.Replace(index, "false", "true", 1)))
-	expectError(t, "containers", export(strings.Replace(index, "virtual-machine", "container", 1)))
+	expectError(t, "lzop -d", []byte("\x89LZO\x00\r\n\x1a\n..."))
+	expectError(t, "neither", export(strings.Replace(index, "virtual-machine", "custom", 1)))
 }
 
 // Whatever the machine definition contains, the resulting hardware model is valid.
 func FuzzDescriptions(f *testing.F) {
-	for _, text := range []string{domain, qmConf, index} {
+	for _, text := range []string{domain, qmConf, index, proxmoxContainerExample, incusContainerExample} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
@@ -248,6 +250,7 @@ func FuzzDescriptions(f *testing.F) {
 		_, _ = m.readDomain([]byte(text))
 		_ = m.readIncusIndex(strings.NewReader(text))
 		must(t, hardware.Check(m.Spec.GetModel()))
+		_ = newMachine().readProxmoxContainer(text)
 		m.readProxmox(text, []string{"ide0", "scsi11"})
 		must(t, hardware.Check(m.Spec.GetModel()))
 	})

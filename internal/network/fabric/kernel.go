@@ -135,9 +135,11 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 
 // detach removes a guest's device from its bridge. The filter rules are removed with the server's
 // last network, and a frozen container that is about to be killed must not answer on a host bridge.
+// The device is set down first, because its frames would otherwise enter the host's IP stack unfiltered.
 func (k *kernel) detach(tap netlink.Link) error {
 	delete(k.installed, tap.Attrs().Index)
-	if err := k.handle.LinkSetNoMaster(tap); err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: the guest has exited
+	err := errors.Join(k.handle.LinkSetDown(tap), k.handle.LinkSetNoMaster(tap))
+	if err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: the guest has exited
 		return fmt.Errorf("detach device %s from its bridge: %w", tap.Attrs().Name, err)
 	}
 	return nil

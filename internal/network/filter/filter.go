@@ -27,12 +27,13 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// tableName is the name shared by this package's bridge, IPv4, IPv6 and inet nftables tables.
+// tableName is the name shared by this package's bridge, IPv4, IPv6, inet and ARP nftables tables.
 const tableName = "argon_networks"
 
 // families lists the nftables address families in which this package has a table.
 var families = []nftables.TableFamily{
 	nftables.TableFamilyBridge, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet,
+	nftables.TableFamilyARP,
 }
 
 // Device name prefixes.
@@ -73,6 +74,8 @@ func Apply(networks []layout.Network) error {
 			return fmt.Errorf("filter: build nftables rules: %w", err)
 		}
 		dropForgedFrames(c, table[nftables.TableFamilyBridge], networks)
+		dropUnbridged(c, table[nftables.TableFamilyINet])
+		dropUnbridged(c, table[nftables.TableFamilyARP])
 		protectHost(c, table[nftables.TableFamilyIPv4], networks)
 		if slices.ContainsFunc(networks, layout.Network.HasIPv6) {
 			// Add IPv6 rules only when needed, because this host may have IPv6 disabled.
@@ -237,6 +240,16 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		})}.add(join(nicIn(asking), frameType(ip4), protocol(udp), port(67), drop))
 	}
 	return nil
+}
+
+// dropUnbridged drops the packets that enter the host's stack from a tap instead of its bridge, because no other rule has
+// seen them. A bridge passes on the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1) in that way. In the ARP family,
+// the input hook has the number of the prerouting hook.
+func dropUnbridged(c *nftables.Conn, t *nftables.Table) {
+	rules{c, t, c.AddChain(&nftables.Chain{
+		Table: t, Name: "unbridged", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting,
+		Priority: nftables.ChainPriorityRef(*nftables.ChainPriorityConntrackDefrag - 1),
+	})}.add(join(from(taps), drop))
 }
 
 // senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -160,6 +161,75 @@ func send(h *networktest.Host, to string) {
 		_, err = conn.Write([]byte("x"))
 		return errors.Join(err, conn.Close())
 	})
+}
+
+func TestLinkLocalFramesDoNotReachTheHost(t *testing.T) {
+	w := newTestbed(t)
+	var conn net.PacketConn
+	w.server.Do(func() (err error) {
+		conn, err = net.ListenPacket("udp4", ":9")
+		return errors.Join(err, os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("0"), 0),
+			os.WriteFile("/proc/sys/net/ipv4/conf/"+w.network.Members[0].Tap+"/rp_filter", []byte("0"), 0))
+	})
+	defer conn.Close()
+	arrives := func(within time.Duration) bool {
+		w.machine.Do(func() error {
+			nic, err := netlink.LinkByName("eth0")
+			if err != nil {
+				return err
+			}
+			gateway := &netlink.Neigh{
+				LinkIndex: nic.Attrs().Index, IP: net.ParseIP("10.7.0.1"), State: netlink.NUD_PERMANENT,
+				HardwareAddr: net.HardwareAddr{0x01, 0x80, 0xc2, 0, 0, 0x0e},
+			}
+			out, err := net.Dial("udp", "192.0.2.1:9")
+			if err = errors.Join(err, netlink.NeighSet(gateway)); err != nil {
+				return err
+			}
+			_, err = out.Write([]byte("x"))
+			return errors.Join(err, out.Close())
+		})
+		_ = conn.SetReadDeadline(time.Now().Add(within))
+		_, _, err := conn.ReadFrom(make([]byte, 1))
+		return err == nil
+	}
+	if !arrives(timeout) {
+		t.Fatal("the frame does not arrive without the filter either")
+	}
+	w.apply()
+	if arrives(blockedTimeout) {
+		t.Error("the machine reached its server with a link-local frame")
+	}
+}
+
+func TestLinkLocalARPDoesNotReachTheHost(t *testing.T) {
+	const sender = "\x52\x54\x00\x00\x00\x02"
+	w := newTestbed(t)
+	w.server.Do(func() error {
+		return errors.Join(os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("0"), 0),
+			os.WriteFile("/proc/sys/net/ipv4/conf/"+w.network.Members[0].Tap+"/rp_filter", []byte("0"), 0))
+	})
+	// learns asks for the server's address on behalf of 192.0.2.N.
+	learns := func(n byte, within time.Duration) (learned bool) {
+		from := net.IP{192, 0, 2, n}
+		for end := time.Now().Add(within); !learned && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+			sendFrame(w.machine, "\x01\x80\xc2\x00\x00\x0e"+sender+"\x08\x06\x00\x01\x08\x00\x06\x04\x00\x01"+
+				sender+string(from)+sender+"\xc0\x00\x02\x01")
+			w.server.Do(func() error {
+				list, err := netlink.NeighList(0, netlink.FAMILY_V4)
+				learned = slices.ContainsFunc(list, func(n netlink.Neigh) bool { return n.IP.Equal(from) })
+				return err
+			})
+		}
+		return learned
+	}
+	if !learns(50, timeout) {
+		t.Fatal("the request does not arrive without the filter either")
+	}
+	w.apply()
+	if learns(51, blockedTimeout) {
+		t.Error("the machine changed its server's ARP table")
+	}
 }
 
 func TestFilter(t *testing.T) {

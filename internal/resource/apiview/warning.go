@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
+
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
@@ -72,7 +74,7 @@ func Warnings(st *catalog.State) []Warning {
 		w = append(w, withProject(m, workloadWarnings(st, m))...)
 	}
 	for _, app := range resource.SortByName(st.Apps.Values()) {
-		w = append(w, withProject(app, appWarnings(app))...)
+		w = append(w, withProject(app, appWarnings(st, app))...)
 	}
 	for _, s := range servers {
 		w = append(w, missingFeatureWarnings(s)...)
@@ -226,13 +228,15 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 	return w
 }
 
-// appWarnings reports an update that has failed and was not rolled back, which may have left the app down.
-func appWarnings(app *catalogv1.App) []Warning {
-	if !app.GetUpdatePaused() {
+// appWarnings reports the failures that leave an app down until somebody acts.
+func appWarnings(st *catalog.State, app *catalogv1.App) []Warning {
+	condition, problem := "app-exited", appplan.Exited(st, app)
+	if app.GetUpdatePaused() {
+		condition, problem = "app-update-paused", app.GetProblem()
+	} else if problem == "" {
 		return nil
 	}
-	hint := record.Hintf("%s %s: %s", record.AppNoun(app), app.GetMeta().GetName(), app.GetProblem())
-	return []Warning{About("app-update-paused", app, hint)}
+	return []Warning{About(condition, app, record.Hintf("%s %s: %s", record.AppNoun(app), app.GetMeta().GetName(), problem))}
 }
 
 // StoreWarnings returns a warning for each store that needs attention.

@@ -28,3 +28,12 @@ func TestServerOfFormerCAMustRejoin(t *testing.T) {
 		t.Errorf("the warnings %s do not ask only server c to rejoin", got)
 	}
 }
+
+func TestExitedInstanceIsAWarning(t *testing.T) {
+	st, of := catalog.NewState(), &argonv1.InstanceOf{AppId: "A", Number: 1, Result: &argonv1.TaskResult{Code: 3, Description: "exit status 3"}}
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "db"}})
+	st.Machines.Put("M", &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "db-1"}, InstanceOf: of})
+	if got := fmt.Sprint(Warnings(st)); !strings.Contains(got, "app db: instance 1 has exited (exit status 3)") {
+		t.Errorf("the warnings %s omit the app", got)
+	}
+}

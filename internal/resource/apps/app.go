@@ -116,7 +116,11 @@ func NewRevision(st *catalog.State, app *catalogv1.App, old *argonv1.AppSpec, no
 
 // StartApp starts an app. It returns once the request is recorded.
 func (s Service) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*argonv1.StartAppResponse, error) {
-	view, err := s.change(ctx, req, func(_ *catalog.State, app *catalogv1.App) error {
+	view, err := s.change(ctx, req, func(st *catalog.State, app *catalogv1.App) error {
+		if hasEndedInstance(st, app) { // A new revision starts such instances, and leaves the others unaffected.
+			app.Revision++
+			app.Updating, app.UpdatePaused, app.FailedUpdate = true, false, nil
+		}
 		if app.GetSpec().GetJob() != nil && (app.GetRun() == 0 || app.GetRunEnded() != nil) { // run now, regardless of the schedule
 			app.Run++
 			app.RunStarted, app.RunEnded = timestamppb.New(s.Env.Now()), nil
@@ -129,6 +133,16 @@ func (s Service) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*a
 		return nil, err
 	}
 	return &argonv1.StartAppResponse{App: view}, nil
+}
+
+// hasEndedInstance reports whether an app's restart policy keeps one of its instances stopped.
+func hasEndedInstance(st *catalog.State, app *catalogv1.App) bool {
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		if ended, _ := appplan.HasEnded(m); ended && m.GetInstanceOf().GetRevision() == app.GetRevision() {
+			return true
+		}
+	}
+	return false
 }
 
 // StopApp stops an app. It returns once the request is recorded.

@@ -28,7 +28,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 	for _, r := range v.GetStatus().GetHistory() {
 		schema.RewriteReferences(r, st.TargetName)
 	}
-	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), app.GetProblem(), crashLoop(st, app))
+	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), app.GetProblem(), crashLoop(st, app), appplan.Exited(st, app))
 	v.Status.Image = cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(none)")
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() {
 		v.Status.Image = "(bus)"
@@ -50,10 +50,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 		if record.Healthy(m) && placement.Alive(st, m.GetAssignment().GetServerId()) { // a lost server cannot update the status
 			v.Status.Healthy++
 		}
-		if app.GetSpec().GetJob() == nil {
-			continue
-		}
-		switch appplan.TaskState(app, m) {
+		switch outcome(app, m) {
 		case appplan.TaskDone:
 			v.Status.Done++
 		case appplan.TaskFailed:
@@ -72,6 +69,19 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 		}
 	}
 	return v
+}
+
+// outcome returns the state of a task. An instance that its restart policy keeps stopped counts as a task that has ended.
+func outcome(app *catalogv1.App, m *catalogv1.Machine) appplan.TaskPhase {
+	switch ended, succeeded := appplan.HasEnded(m); {
+	case app.GetSpec().GetJob() != nil:
+		return appplan.TaskState(app, m)
+	case !ended || m.GetInstanceOf().GetRevision() != app.GetRevision():
+		return appplan.TaskRunning
+	case succeeded:
+		return appplan.TaskDone
+	}
+	return appplan.TaskFailed
 }
 
 // crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".
@@ -102,9 +112,9 @@ func progress(app *argonv1.App) (pending, failure string) {
 		return "", "update failed: " + s.GetFailedUpdate().GetReason() + "; the next update or restart clears this failure"
 	case s.GetUpdatePaused():
 		return "", "update failed: " + cmp.Or(s.GetFailedUpdate().GetReason(), s.GetProblem())
-	case !s.GetUpdating() && instanceFailure(s) != "":
+	case !s.GetUpdating() && (instanceFailure(s) != "" || s.GetFailed() > 0):
 		return "", cmp.Or(s.GetProblem(), instanceFailure(s))
-	case s.GetHealthy() != s.GetDesiredInstances() || len(s.GetInstances()) != int(s.GetDesiredInstances()):
+	case s.GetHealthy()+s.GetDone() != s.GetDesiredInstances() || len(s.GetInstances()) != int(s.GetDesiredInstances()):
 		return cmp.Or(appplan.Blocker(s), fmt.Sprintf("%d of %d instances healthy", s.GetHealthy(), s.GetDesiredInstances())), ""
 	case s.GetUpdating():
 		return cmp.Or(appplan.Blocker(s), "updating"), ""

@@ -3,6 +3,7 @@
 package externalshares
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +41,7 @@ func validate(e *catalogv1.ExternalShare) error {
 
 // plan checks the withdrawn grants, and moves the password out of the record.
 func plan(ctx context.Context, w standard.Write, old, e *catalogv1.ExternalShare) error {
-	if err := checkWithdrawals(w.State, old, e); err != nil {
+	if err := cmp.Or(checkWithdrawals(w.State, old, e), checkMounts(w.State, old, e)); err != nil {
 		return err
 	}
 	spec := e.GetSpec()
@@ -66,6 +67,22 @@ func checkWithdrawals(st *catalog.State, old, e *catalogv1.ExternalShare) error 
 			kind, name := st.KnownAs(user)
 			return resource.Errorf(resource.ReasonInUse, "external share %s: project %s keeps its grant until %s %s has no mount of it",
 				e.GetMeta().GetName(), project, kind, name)
+		}
+	}
+	return nil
+}
+
+// checkMounts refuses a change that a running instance would ignore, because it keeps its mount.
+func checkMounts(st *catalog.State, old, e *catalogv1.ExternalShare) error {
+	was, is := old.GetSpec(), e.GetSpec()
+	moves := sharerecord.Source(was).Source != sharerecord.Source(is).Source
+	for _, user := range st.Referrers(catalog.KindExternalShare, e.GetMeta()) {
+		m, _ := user.(*catalogv1.Machine)
+		server := m.GetAssignment().GetServerId()
+		if server != "" && (moves || is.GetReadOnly() && !was.GetReadOnly() || !sharerecord.AvailableOn(e, server)) {
+			kind, name := st.KnownAs(m)
+			return resource.Errorf(resource.ReasonInUse, "external share %s: %s %s would keep its present mount: stop it first",
+				e.GetMeta().GetName(), kind, name)
 		}
 	}
 	return nil

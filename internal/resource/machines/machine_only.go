@@ -45,6 +45,9 @@ func RejectMachineSettings(_ *catalog.State, app *catalogv1.App) error {
 	if c := spec.GetContainer(); c.GetSystem() || c.GetOwnNetworkConfig() {
 		return resource.Invalidf("%s: system and ownNetworkConfig apply only to machines", is)
 	}
+	if app.GetSpec().GetJob() != nil && spec.GetContainer().GetRestart() != "" {
+		return resource.Invalidf("%s: a job has no restart policy: set its number of retries instead", is)
+	}
 	m := spec.ProtoReflect()
 	for _, field := range schema.Fields(&catalogv1.Machine{}, schema.IsVMOnly) {
 		f := field.FieldDescriptor

@@ -270,6 +270,9 @@ func ApplySpec(st *catalog.State, app *catalogv1.App, m *catalogv1.Machine) erro
 	}
 	m.Meta.Labels = app.GetMeta().GetLabels()
 	m.Restricted = app.GetRestricted()
+	if ended, _ := HasEnded(m); ended && m.GetInstanceOf().GetRevision() != app.GetRevision() {
+		m.InstanceOf.Result = nil
+	}
 	m.InstanceOf.Revision, m.InstanceOf.Concurrent = app.GetRevision(), !app.GetSpec().GetSingleton()
 	m.InstanceOf.NextImageId, m.InstanceOf.RevisionEpoch = "", m.GetAssignment().GetEpoch()
 	for _, n := range m.GetSpec().GetNetworks() {

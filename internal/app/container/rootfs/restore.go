@@ -34,6 +34,10 @@ func Restore(ctx context.Context, r io.Reader, within, dir string, maxBytes int6
 		if h.Name, inside = relativeTo(within, h.Name); !inside {
 			return nil
 		}
+		if path.Join("/", h.Name) == "/etc" && h.Uid > runopts.MaxID {
+			return fmt.Errorf("it belongs to user %d, so the archive has the host's IDs: "+
+				"create it inside the container, or with vzdump or incus export", h.Uid)
+		}
 		if h.Typeflag == tar.TypeLink {
 			if h.Linkname, inside = relativeTo(within, h.Linkname); !inside {
 				return errors.New("the hard link leads out of the root file system")

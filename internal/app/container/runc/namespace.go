@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/nsenter"
 )
 
 // NewUserNamespace creates a user namespace that maps the container's user IDs to u.
@@ -31,7 +33,9 @@ func (u Users) newNamespace(kind string, flags uintptr) (*os.File, error) {
 	}
 	in, err := cmd.StdinPipe()
 	if err == nil {
-		err = cmd.Start()
+		// The kernel charges inotify instances, pending signals and namespaces to the owner of a user namespace. If that were
+		// root, one container could exhaust them for the host and for all other containers.
+		err = nsenter.DoAsUser(u.First, cmd.Start)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create %s namespace: %w", kind, err)

@@ -46,7 +46,7 @@ func (k *creator) bundle(mounts *mounts, files []container.Mount, ns *os.File) (
 			b.Linux.ReadonlyPaths = append(slices.Clip(b.Linux.ReadonlyPaths), t.Path)
 		}
 	}
-	if k.ownsNetwork {
+	if !k.spec.UsesHostIDs() {
 		if err := mountUserNamespace(ns); err != nil {
 			return nil, err
 		}

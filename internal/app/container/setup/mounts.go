@@ -17,7 +17,7 @@ import (
 const userNamespaceFile = runc.Dir + "/userns"
 
 // openUserNamespace returns a user namespace for ID-mapped mounts, which make host files appear to
-// be owned by the container's users. A container that owns its network also joins that namespace.
+// be owned by the container's users. Unless it has the host's IDs, the container also joins that namespace.
 func (k *creator) openUserNamespace() (*os.File, error) {
 	if !k.ownsNetwork {
 		return k.users.NewUserNamespace()

@@ -17,7 +17,7 @@ export function appState({ record, status }: Live<"app">): string {
   if (record.spec?.job) return status.run ? "running" : "scheduled";
   if (status.updatePaused) return "paused";
   if (status.updating) return "updating";
-  return status.healthy < status.desiredInstances ? "degraded" : "running";
+  return status.healthy + status.done < status.desiredInstances ? "degraded" : "running";
 }
 
 /** Describes the app's last update if that update was rolled back. */

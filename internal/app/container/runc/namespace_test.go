@@ -1,0 +1,22 @@
+package runc
+
+import (
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestUserNamespaceBelongsToTheContainer(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	ns, err := Users{First: firstUser}.NewUserNamespace()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ns.Close()
+	if owner, err := unix.IoctlGetUint32(int(ns.Fd()), unix.NS_GET_OWNER_UID); err != nil || owner != firstUser {
+		t.Errorf("the owner is %d (error: %v), want %d", owner, err, firstUser)
+	}
+}

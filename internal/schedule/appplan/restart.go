@@ -1,0 +1,44 @@
+package appplan
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/catalog"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+)
+
+// StaysStopped reports whether a restart policy (Container.restart) keeps an instance stopped after it has exited with a
+// code. restarts is the number of its preceding failures in a row. A negative code means that Argon has ended the instance.
+func StaysStopped(policy string, code, restarts int) bool {
+	name, count, limited := strings.Cut(policy, ":")
+	limit, _ := strconv.Atoi(count) // The schema has checked it.
+	switch {
+	case code < 0:
+		return false
+	case name == "on-failure":
+		return code == 0 || limited && restarts >= limit
+	}
+	return name == "no"
+}
+
+// HasEnded reports whether the restart policy of an instance keeps it stopped, and if so whether its exit code was 0.
+func HasEnded(m *catalogv1.Machine) (ended, succeeded bool) {
+	of := m.GetInstanceOf()
+	ended = of.GetRun() == 0 && of.GetResult() != nil
+	return ended, ended && of.GetResult().GetCode() == 0
+}
+
+// Exited describes an instance of an app that has failed and is not restarted, or returns "".
+func Exited(st *catalog.State, app *catalogv1.App) string {
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		of := m.GetInstanceOf()
+		if ended, succeeded := HasEnded(m); ended && !succeeded && of.GetRevision() == app.GetRevision() {
+			return fmt.Sprintf("instance %d has exited (%s), and its restart policy keeps it stopped until the app is started again",
+				of.GetNumber(), of.GetResult().GetDescription())
+		}
+	}
+	return ""
+}
