@@ -118,7 +118,6 @@ func (r *report) pass(id testID, seconds float64) {
 
 // isCrash reports whether a line of output starts a race report or a goroutine dump.
 func isCrash(line string) bool {
-	return
 	return line == raceHeader || strings.HasPrefix(line, timeoutHeader) || strings.HasPrefix(line, "SIGQUIT: ")
 }
 
