@@ -20,6 +20,16 @@ func (u Users) NewNetworkNamespace() (*os.File, error) {
 	return u.newNamespace("net", unix.CLONE_NEWNET)
 }
 
+// owner returns the user that owns the user namespaces for u. The kernel charges inotify instances, pending signals and
+// namespaces to that user. If it is root, one container can exhaust them for the host and for all other containers. Without
+// CAP_SYS_RESOURCE it has to be root nevertheless, because runc could not set the container's limits.
+func (u Users) owner() uint32 {
+	if hasSysResource() {
+		return u.First
+	}
+	return 0
+}
+
 // newNamespace starts a process in new namespaces and opens one of them, which then lives for as
 // long as the file is open. /proc must belong to the caller's PID namespace.
 func (u Users) newNamespace(kind string, flags uintptr) (*os.File, error) {
@@ -33,9 +43,7 @@ func (u Users) newNamespace(kind string, flags uintptr) (*os.File, error) {
 	}
 	in, err := cmd.StdinPipe()
 	if err == nil {
-		// The kernel charges inotify instances, pending signals and namespaces to the owner of a user namespace. If that were
-		// root, one container could exhaust them for the host and for all other containers.
-		err = nsenter.DoAsUser(u.First, cmd.Start)
+		err = nsenter.DoAsUser(u.owner(), cmd.Start)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create %s namespace: %w", kind, err)

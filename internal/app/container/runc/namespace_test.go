@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestUserNamespaceBelongsToTheContainer(t *testing.T) {
+func TestUserNamespaceOwner(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -16,7 +16,11 @@ func TestUserNamespaceBelongsToTheContainer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ns.Close()
-	if owner, err := unix.IoctlGetUint32(int(ns.Fd()), unix.NS_GET_OWNER_UID); err != nil || owner != firstUser {
-		t.Errorf("the owner is %d (error: %v), want %d", owner, err, firstUser)
+	var want uint32
+	if hasSysResource() {
+		want = firstUser
+	}
+	if owner, err := unix.IoctlGetUint32(int(ns.Fd()), unix.NS_GET_OWNER_UID); err != nil || owner != want {
+		t.Errorf("the owner is %d (error: %v), want %d", owner, err, want)
 	}
 }

@@ -63,15 +63,18 @@ func ceiling(name string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	var sets [2]unix.CapUserData
-	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
-		return 0, err
-	}
 	// The number of open files can never be unlimited.
-	if sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0 && resource != unix.RLIMIT_NOFILE {
+	if hasSysResource() && resource != unix.RLIMIT_NOFILE {
 		return runopts.Unlimited, nil
 	}
 	var own unix.Rlimit
 	err = unix.Getrlimit(resource, &own)
 	return own.Max, err
+}
+
+// hasSysResource reports whether this process has CAP_SYS_RESOURCE, which root may lack in a sandbox.
+func hasSysResource() bool {
+	var sets [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
 }
