@@ -77,6 +77,13 @@ func TestComposeMistakesCreateNothing(t *testing.T) {
 	}
 }
 
+func TestFailedApplyNamesChangedRoutes(t *testing.T) {
+	t.Parallel()
+	a := newApplyTester(t)
+	a.expect(shopProject("x-argon: {routes: [{host: a.example.com, port: 80}]}"), applyStdin, 0, "create")
+	a.expect(shopProject("x-argon: {routes: [{host: a.example.com, port: 81}]}"), "apply -f - --timeout 1ms", 1, "to return to port 80")
+}
+
 func TestComposeKeepsData(t *testing.T) {
 	t.Parallel()
 	a := newApplyTester(t)

@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -115,7 +116,7 @@ func (env *Env) GuestError(m *catalogv1.Machine, what string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return Errorf(ReasonNotRunning, "%s is not running on server %s yet: %s",
 			Object{"machine", name}, ServerName(env.View.State(), m.GetAssignment().GetServerId()),
-			m.GetStatus().GetReason())
+			cmp.Or(m.GetStatus().GetReason(), "it is starting"))
 	}
 	return fmt.Errorf("%s of %s %s: %w", what, record.Noun(m), name, err)
 }

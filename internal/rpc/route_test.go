@@ -55,3 +55,14 @@ func TestRouteGrants(t *testing.T) {
 	w.root.ok("UpdateResource", "{%s}", publish)
 	editor.fails("published by another project", "CreateResource", "{%s}", route("a", "www.example.com", "", site))
 }
+
+func TestRouteNeedsTheGrantsOfItsApp(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Admin, "shop")
+	w.root.create("domain", "example.com", `{"projects": ["shop"]}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_HOST_NETWORK"]}}`)
+	editor.create("app", "site", `{"template": {"container": {"imageId": "app", "hostNetwork": true}}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	route := resourceField("route", `"name": "a"`, `{"host": "a.example.com", "app": "site", "port": 22}`)
+	editor.fails("no longer allowed", "CreateResource", "{%s}", route)
+}

@@ -61,6 +61,10 @@ func TestHostNetwork(t *testing.T) {
 	get(true, "web", "http://127.0.0.1:8080", "served")
 	get(false, "web", "http://127.0.0.1:7440", "not permitted")
 	c.check(false, "not permitted", "app", "exec", "web", "--", "busybox", "httpd", "-f", "-p", "127.0.0.2:7440")
+	for _, wildcard := range []string{"0.0.0.0:53", "[::]:53"} {
+		c.check(false, "not permitted", "app", "exec", "web", "--", "busybox", "httpd", "-f", "-p", wildcard)
+	}
+	c.check(true, "", "app", "exec", "web", "--", "busybox", "httpd", "-p", "127.0.0.2:53")
 	app, err := client.Get[*argonv1.App](t.Context(), c.API(c.S(1)), "other")
 	must(t, err)
 	overlay := app.GetStatus().GetInstances()[0].GetSpec().GetNetworks()[0].GetAddresses()[0]

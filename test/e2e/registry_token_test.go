@@ -11,6 +11,8 @@ import (
 	"encoding/pem"
 	"net"
 	"net/http"
+	"net/http/httputil"
+	"net/url"
 	"os/exec"
 	"strings"
 	"testing"
@@ -63,26 +65,31 @@ func TestRegistryTokens(t *testing.T) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	must(t, err)
-	private, err := x509.MarshalECPrivateKey(key)
-	must(t, err)
 	c.write("ca.pem", "%s", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
-	c.write("key.pem", "%s", pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}))
-	tokens := c.serveTLS(tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, tokenService(t, key, der))
-	host := net.JoinHostPort(devcluster.LANAddress, "5000")
-	c.write("registry.yaml", `{version: 0.1, storage: {inmemory: {}}, http: {addr: %q, tls: {certificate: ca.pem, key: key.pem}},
-  auth: {token: {realm: %q, service: test, issuer: test, rootcertbundle: ca.pem}}}`, host, tokens.URL)
+	// As in Harbor, one address serves the tokens and the registry.
+	backend := &url.URL{Scheme: "http", Host: net.JoinHostPort(devcluster.LANAddress, "5000")}
+	proxy, mux := httputil.NewSingleHostReverseProxy(backend), http.NewServeMux()
+	proxy.Transport = &http.Transport{DialContext: c.DialContext}
+	mux.Handle("/token", tokenService(t, key, der))
+	mux.Handle("/", proxy)
+	front := c.serveTLS(tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, mux.ServeHTTP)
+	host := front.Listener.Addr().String()
+	c.write("registry.yaml", `{version: 0.1, storage: {inmemory: {}}, http: {addr: %q, relativeurls: true},
+  auth: {token: {realm: %q, service: test, issuer: test, rootcertbundle: ca.pem}}}`, backend.Host, front.URL+"/token")
 	registry := exec.CommandContext(t.Context(), "docker-registry", "serve", "registry.yaml")
 	registry.Dir = c.dir
 	must(t, c.AtClients(registry.Start))
 	t.Cleanup(func() { _ = registry.Wait() }) // The end of the test kills it.
 
+	c.Eventually("the registry asks for a token", func() bool {
+		res, err := front.Client().Get(front.URL + "/v2/")
+		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusUnauthorized
+	})
 	for _, repository := range []string{"public", "private"} {
 		tag, err := name.NewTag(host + "/" + repository)
 		must(t, err)
 		login := remote.WithAuth(&authn.Basic{Username: "ci", Password: registryPassword})
-		c.Eventually("the registry accepts the image", func() bool {
-			return remote.Write(tag, seededImage(t, repository), remote.WithTransport(tokens.Client().Transport), login) == nil
-		})
+		must(t, remote.Write(tag, seededImage(t, repository), remote.WithTransport(front.Client().Transport), login))
 	}
 	c.prints("cluster set --import-allow "+devcluster.LANAddress, "")
 	c.prints("registry login --ca-file ca.pem "+host, "")

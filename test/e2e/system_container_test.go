@@ -2,12 +2,14 @@ package e2e_test
 
 import (
 	"context"
+	_ "embed"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -103,6 +105,24 @@ func TestSystemContainer(t *testing.T) {
 	if events := c.do("events"); strings.Contains(events, "killed") || strings.Contains(events, "exited") {
 		t.Errorf("the container has crashed or was killed:\n%s", events)
 	}
+}
+
+//go:embed testdata/system-container.sh
+var systemContainerScript string
+
+// TestSystemContainerOnDebian boots systemd on Debian's kernel, with only cgroup v2 and with all of root's capabilities.
+func TestSystemContainerOnDebian(t *testing.T) {
+	t.Parallel()
+	archive := harness.SystemContainerImage(t)
+	host := harness.DebianHost{
+		Programs: []string{
+			harness.Binary(t), harness.StaticBinary(t, "dial", "./test/guest/dial"),
+			"runc", "mkfs.ext4", "e2fsck", "resize2fs", "setpriv",
+		},
+		Files: []string{archive, "/usr/bin/tail"}, Modules: shareHostModules, Hardware: []string{"-m", "4096"},
+		Timeout: 30 * time.Minute, RealTime: true,
+	}
+	t.Log(host.Run(t, shareHostScript+"archive="+archive+"\n"+systemContainerScript))
 }
 
 // TestSystemContainerLifecycle combines a system container with the other features of machines.

@@ -71,7 +71,7 @@ var Long = []string{
 	// This test runs a real registry.
 	"TestRegistryTokens",
 	// These tests build and boot Debian in containers.
-	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport",
+	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport", "TestSystemContainerOnDebian",
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.

@@ -142,13 +142,13 @@ func (w *appWait) check(app *argonv1.App, now time.Time) (bool, error) {
 		}
 		return true, nil
 	}
+	if s := app.GetStatus(); app.GetSpec().GetJob() == nil && s.GetFailed() > 0 && (!s.GetUpdating() || s.GetUpdatePaused()) {
+		return false, fmt.Errorf("%s %s: %s (see `argon app logs %[2]s`)", noun, w.name, s.GetProblem())
+	}
 	if app.GetStatus().GetUpdatePaused() && (w.flags.Timeout == 0 || w.failedPermanently(app, now)) {
 		return false, fmt.Errorf("%s %s: %s; it was not rolled back, and continues if the instance becomes healthy (see "+
 			"`argon app logs %[2]s`; to go back, run `argon app rollback %[2]s`)",
 			noun, w.name, app.GetStatus().GetProblem())
-	}
-	if s := app.GetStatus(); app.GetSpec().GetJob() == nil && s.GetFailed() > 0 && (!s.GetUpdating() || s.GetUpdatePaused()) {
-		return false, fmt.Errorf("%s %s: %s (see `argon app logs %[2]s`)", noun, w.name, s.GetProblem())
 	}
 	if looks := progressLine(app); looks != w.lastProgress {
 		w.lastProgress, w.changed = looks, now

@@ -63,6 +63,7 @@ func Execute(
 	}
 	if !wait.NoWait {
 		if err := awaitAll(ctx, sess, c, plan, revisions, wait); err != nil {
+			sess.Warn(strandedRoutes(first))
 			return err
 		}
 		if err := app.AwaitUpdates(ctx, sess, c, updated, wait); err != nil {
@@ -70,6 +71,19 @@ func Execute(
 		}
 	}
 	return runSteps(ctx, sess, c, files, deferred, updated)
+}
+
+// strandedRoutes describes the routes whose new port may be closed, because a rollback changes only the app.
+func strandedRoutes(steps []*argonv1.ApplyStep) (warnings []string) {
+	for _, s := range steps {
+		for _, c := range s.GetChanges() {
+			if s.GetResource().GetKind() == catalog.KindRoute && c.GetField() == "spec.port" && c.GetCurrent() != "" {
+				warnings = append(warnings, fmt.Sprintf("route %s has its new port even if its app has rolled back: to return to "+
+					"port %s, apply the former file", s.GetResource().GetName(), c.GetCurrent()))
+			}
+		}
+	}
+	return warnings
 }
 
 // stepsBeforeSeeds returns the steps up to the last volume or share, if there are seeds. No app may start without its data.

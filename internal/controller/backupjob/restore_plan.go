@@ -378,6 +378,7 @@ func (p *plan) app(ctx context.Context, st *catalog.State) (err error) {
 		return err
 	}
 	p.stopIfMountDropped(saved, app)
+	p.stopIfSharingFiles(app)
 	p.instanceAddresses(st, app)
 	p.leaveMissingGroup(st, app.GetSpec().GetTemplate().GetContainer())
 	p.keepRollbackTarget(st, app)

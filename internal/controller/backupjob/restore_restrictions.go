@@ -82,6 +82,16 @@ func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
 	}
 }
 
+// stopIfSharingFiles stops a copy of an app that would write to the same external files as the original.
+func (p *plan) stopIfSharingFiles(app *catalogv1.App) {
+	for _, m := range app.GetSpec().GetTemplate().GetShares() {
+		if m.GetExternal() != "" && !m.GetReadOnly() && app.GetDesired() == desiredRunning && p.isCopy() {
+			p.notef("the app is stopped, because it would write to the original's files in external share %s", m.GetExternal())
+			app.Desired = desiredStopped
+		}
+	}
+}
+
 // isNowReadOnly reports whether the volume of a saved mount is now read-only at that path, or at all its paths.
 func isNowReadOnly(saved *argonv1.AppVolume, current []*argonv1.AppVolume) bool {
 	var readOnly, writable bool

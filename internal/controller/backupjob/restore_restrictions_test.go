@@ -102,3 +102,21 @@ func TestRestoredAppSucceedsItsDeletedInstances(t *testing.T) {
 		t.Error("the instance of a removed app is not absent, so a successor would not inherit its allow rules")
 	}
 }
+
+func TestCopyDoesNotWriteToTheOriginalsExternalShare(t *testing.T) {
+	for _, tc := range []struct {
+		to, mount string
+		want      argonv1.DesiredState
+	}{
+		{"copy", `external: "nas"`, desiredStopped},
+		{"copy", `external: "nas" read_only: true`, desiredRunning},
+		{"web", `external: "nas"`, desiredRunning},
+	} {
+		p, app := planOver(nil), appWith(t, "template {shares {"+tc.mount+"}}")
+		p.backup, p.to = &argonv1.Backup{Subject: &argonv1.BackupSubject{Name: "web"}}, &argonv1.BackupSubject{Name: tc.to}
+		app.Desired = desiredRunning
+		if p.stopIfSharingFiles(app); app.GetDesired() != tc.want {
+			t.Errorf("%s with %s: got %v, want %v", tc.to, tc.mount, app.GetDesired(), tc.want)
+		}
+	}
+}

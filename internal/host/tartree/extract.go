@@ -25,10 +25,10 @@ const parallelSyncs = 64
 type Attributes int
 
 const (
-	// Basic attributes are permission bits and modification times. They are safe to take from a hostile archive.
-	// Existing directories keep theirs, and a device node is an error.
+	// Basic attributes are permission bits, the sticky bit and modification times. They are safe to take from a hostile
+	// archive. Existing directories keep theirs, and a device node is an error.
 	Basic Attributes = iota
-	// Owners adds owners, the setuid, setgid and sticky bits, and the extended attributes that can be set.
+	// Owners adds owners, the setuid and setgid bits, and the extended attributes that can be set.
 	Owners
 	// Exact adds device nodes, and fails unless all extended attributes can be set. It is for restoring into an empty
 	// directory, and writes each file in place.
@@ -280,7 +280,7 @@ func (x *extractor) setOwner(at string, h *tar.Header) error {
 }
 
 func (x *extractor) setAttributes(at string, h *tar.Header) (err error) {
-	mode := h.FileInfo().Mode().Perm()
+	mode := h.FileInfo().Mode() & (fs.ModePerm | fs.ModeSticky)
 	if x.keep != Basic {
 		mode, err = h.FileInfo().Mode(), x.setOwner(at, h)
 	}

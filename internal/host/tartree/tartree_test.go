@@ -66,11 +66,11 @@ func TestFilesWithoutASizeAreRefused(t *testing.T) {
 
 func TestMerge(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
-	shell(t, from, `echo new >file; ln file hard; echo new >link; chmod 4755 file link; chmod 777 .`)
+	shell(t, from, `echo new >file; ln file hard; echo new >link; chmod 4755 file link; mkdir -m 3777 tmp; chmod 777 .`)
 	shell(t, to, `echo old | tee file hard kept; ln -s kept link; chmod 700 .`)
 	must(t, Extract(bytes.NewReader(archiveOf(t, from)), to, Basic))
-	const want = "700 755 file hard kept link new new old new\n"
-	if got := shell(t, to, `echo $(stat -c %a . file; ls -A; cat *)`); got != want {
+	const want = "700 755 1777 file hard kept link tmp new new old new\n"
+	if got := shell(t, to, `echo $(stat -c %a . file tmp; ls -A; cat [f-l]*)`); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

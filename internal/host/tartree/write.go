@@ -79,8 +79,8 @@ func WriteAligned(to io.Writer, path string) error { return write(to, path, true
 
 func write(to io.Writer, path string, aligns bool) error {
 	var in unix.Statfs_t
-	if unix.Statfs(path, &in) == nil && in.Type == unix.PROC_SUPER_MAGIC {
-		return errors.New("the files in /proc have no size, so they cannot be archived: read them with a command")
+	if unix.Statfs(path, &in) == nil && (in.Type == unix.PROC_SUPER_MAGIC || in.Type == unix.SYSFS_MAGIC) {
+		return errors.New("the files in /proc and /sys have no true size, so they cannot be archived: read them with a command")
 	}
 	w := &writer{links: map[inode]string{}, buf: make([]byte, chunkSize), aligns: aligns}
 	w.tar = tar.NewWriter(io.MultiWriter(to, &w.offset))

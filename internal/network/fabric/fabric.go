@@ -16,13 +16,14 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"os"
 	"reflect"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/vishvananda/netlink"
 
@@ -74,7 +75,7 @@ type Fabric struct {
 
 	mu sync.Mutex
 	// hostLock gives exclusive control of this host's networks. It is nil until acquired.
-	hostLock net.Listener
+	hostLock *os.File
 	kernel   *kernel
 	// applied holds the networks that were last applied to the kernel. The errs field holds the
 	// errors from applying them. The served field is true once the gateway services of those
@@ -305,9 +306,8 @@ func (f *Fabric) lockHost() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
-	// An abstract socket is scoped to the network namespace, and is released when its owner exits.
-	sole, err := net.Listen("unix", "@argon-networks")
-	if errors.Is(err, syscall.EADDRINUSE) {
+	sole, err := lockNamespace()
+	if errors.Is(err, syscall.EAGAIN) {
 		return errors.New("cannot create networks: another argon on the same host manages them")
 	}
 	if err != nil {
@@ -319,6 +319,26 @@ func (f *Fabric) lockHost() error {
 	}
 	f.hostLock, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID)
 	return nil
+}
+
+// namespaceLocks has one byte to lock for each network namespace, at the offset of its inode number. An abstract socket would
+// not do, because an app in the host network could bind it.
+const namespaceLocks = "/run/argon-networks.lock"
+
+// lockNamespace locks the calling thread's network namespace until the returned file is closed.
+func lockNamespace() (*os.File, error) {
+	var ns unix.Stat_t
+	if err := unix.Stat("/proc/thread-self/ns/net", &ns); err != nil {
+		return nil, err
+	}
+	f, err := os.OpenFile(namespaceLocks, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(ns.Ino), Len: 1}); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
 }
 
 // Guest identifies the guest that a device is created for.

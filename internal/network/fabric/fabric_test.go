@@ -302,3 +302,13 @@ func TestRate(t *testing.T) {
 		return err
 	})
 }
+
+func TestOnlyOneServerManagesAHost(t *testing.T) {
+	s, other := newServer(t, "192.0.2.1"), New(Options{})
+	s.Do(s.fabric.lockHost)
+	if s.Try(other.lockHost) == nil {
+		t.Error("two servers hold the lock")
+	}
+	newServer(t, "192.0.2.2").Do(other.lockHost)
+	other.close()
+}

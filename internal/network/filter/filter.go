@@ -344,18 +344,26 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 		}
 	}
 	host.add(drop)
+	closeOverlays(c, t, networks)
+}
 
-	// The traffic of a user-mode NIC comes from QEMU's sockets on this host. Like an external host, such
-	// a machine may reach an overlay only through a floating IP. The same holds for a container in the host network.
+// closeOverlays keeps the guests that use this host's sockets out of the overlays, and away from their gateways. These are
+// machines with a user-mode NIC, and containers in the host network. Like external hosts, they need a floating IP.
+func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
+	const chain = "from_host_sockets"
+	guest := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: chain})}
+	guest.add(join(redirected(), accept), join(to(bridges), drop))
+	for _, n := range networks {
+		for _, p := range subnets(n, t) {
+			if n.LAN == "" {
+				guest.add(join(destination(ipam.Gateway(p)), drop))
+			}
+		}
+	}
 	rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput,
 		Priority: nftables.ChainPriorityFilter,
-	})}.add(
-		join(not(to(bridges)), accept),
-		join(redirected(), accept),
-		join(sentByHypervisor(), drop),
-		join(marked(layout.MarkHostNetwork), drop),
-	)
+	})}.add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
 }
 
 // sentByHypervisor matches a packet whose socket belongs to the Unix user of a machine.

@@ -414,12 +414,19 @@ func TestUserModeNICCannotReachOverlays(t *testing.T) {
 	w := newTestbed(t)
 	listen(t, w.machine, ":80")
 	listen(t, w.outside, ":80")
+	listen(t, w.server, ":80")
 	w.apply()
 	for _, tt := range []struct {
 		uid  int
 		to   string
 		want bool
-	}{{0, webAddress, true}, {confine.FirstUser + 7, webAddress, false}, {confine.FirstUser + 7, externalAddress, true}} {
+	}{
+		{0, webAddress, true},
+		{0, "10.7.0.1", true},
+		{confine.FirstUser + 7, webAddress, false},
+		{confine.FirstUser + 7, "10.7.0.1", false},
+		{confine.FirstUser + 7, externalAddress, true},
+	} {
 		d := net.Dialer{Timeout: blockedTimeout}
 		if tt.want {
 			d.Timeout = timeout

@@ -207,15 +207,17 @@ func rewrite(r *httputil.ProxyRequest) {
 	header["X-Forwarded-Host"], header["X-Forwarded-Proto"] = []string{r.In.Host}, []string{"https"}
 }
 
-// claimsOrigin reports whether backends trust a header, in canonical form, to come from a proxy. CGI and its successors
-// do not distinguish an underscore from a hyphen.
+// claimsOrigin reports whether backends trust a header, in canonical form, to come from a proxy. CGI and PHP do not
+// distinguish an underscore or a dot from a hyphen, and CGI turns Proxy into HTTP_PROXY (CVE-2016-5385).
 func claimsOrigin(name string) bool {
 	if !strings.HasPrefix(name, "X") {
-		return false
+		return name == "Proxy"
 	}
-	name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
-	return strings.HasPrefix(name, "x-forwarded-") || name == "x-real-ip"
+	name = strings.ToLower(toHyphens.Replace(name))
+	return strings.HasPrefix(name, "x-forwarded-") || name == "x-real-ip" || name == "x-original-url" || name == "x-rewrite-url"
 }
+
+var toHyphens = strings.NewReplacer("_", "-", ".", "-")
 
 // watchedBody aborts a request whose client stops sending the body.
 type watchedBody struct {

@@ -174,7 +174,8 @@ func TestForwarding(t *testing.T) {
 	})}})
 	const forwarded = " map[X-Forwarded-For:[127.0.0.1] X-Forwarded-Host:[www.example.com] X-Forwarded-Proto:[https] X-Real-Ip:[127.0.0.1]]"
 	w.expect("200 www.example.com/a%2Fb//c?d;e=%zz"+forwarded, "GET", "/a%2Fb//c?d;e=%zz", nil,
-		"X-Forwarded-For", "192.0.2.1", "X_forwarded_for", "192.0.2.1", "X-Real-Ip", "192.0.2.1", "Forwarded", "for=192.0.2.1")
+		"X-Forwarded-For", "192.0.2.1", "X_forwarded_for", "192.0.2.1", "X-Real-Ip", "192.0.2.1", "Forwarded", "for=192.0.2.1",
+		"X.Real.IP", "192.0.2.1", "X-Original-URL", "/admin", "Proxy", "192.0.2.1")
 	w.expect("404", "GET", "https://other.example.com/", nil)
 	w.expect("404", "GET", "http://other.example.com/", nil)
 	w.expect("308 https://www.example.com/a?b", "POST", "http://www.example.com/a?b", nil)

@@ -231,9 +231,10 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 // appWarnings reports the failures that leave an app down until somebody acts.
 func appWarnings(st *catalog.State, app *catalogv1.App) []Warning {
 	condition, problem := "app-exited", appplan.Exited(st, app)
-	if app.GetUpdatePaused() {
+	if problem == "" && app.GetUpdatePaused() {
 		condition, problem = "app-update-paused", app.GetProblem()
-	} else if problem == "" {
+	}
+	if problem == "" {
 		return nil
 	}
 	return []Warning{About(condition, app, record.Hintf("%s %s: %s", record.AppNoun(app), app.GetMeta().GetName(), problem))}

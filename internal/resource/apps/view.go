@@ -28,7 +28,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 	for _, r := range v.GetStatus().GetHistory() {
 		schema.RewriteReferences(r, st.TargetName)
 	}
-	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), app.GetProblem(), crashLoop(st, app), appplan.Exited(st, app))
+	v.Status.Problem = cmp.Or(quarantine.Reason(st, catalog.KindApp, app), appplan.Exited(st, app), app.GetProblem(), crashLoop(st, app))
 	v.Status.Image = cmp.Or(st.Images.Get(id).GetMeta().GetName(), id, "(none)")
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() {
 		v.Status.Image = "(bus)"

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
@@ -102,6 +104,9 @@ func plan(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error 
 	if app := st.Apps.Get(r.GetSpec().GetApp()); app != nil && !resource.IsClusterAdmin(ctx, st) {
 		if what := tenancy.Reserved(st, app); what != "" {
 			return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may route to %s", is, what)
+		}
+		if err := tenancy.CheckRequiredGrants(st, app); err != nil && !proto.Equal(old.GetSpec(), r.GetSpec()) {
+			return resource.Errorf(resource.ReasonNotAllowed, "%s: %w", is, err)
 		}
 	}
 	if err := cmp.Or(checkUnique(st, r), checkPorts(st)); err != nil {

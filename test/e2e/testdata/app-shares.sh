@@ -61,20 +61,6 @@ expect '^before after$' argon app exec web --instance 1 -- sh -c 'echo $(cat /da
 must argon app exec user -- sh -c 'echo again >/data/user'
 expect 'connection refused' argon app exec user -- dial 601 "$server"
 
-step "run a Compose project whose services share a volume"
-mkdir /tmp/shop
-cat >/tmp/shop/compose.yaml <<'EOF'
-x-service: &service {image: web, stop_grace_period: 1s, mem_limit: 64m, volumes: [files:/data]}
-services:
-  writer: {<<: *service, command: [sh, -c, 'echo shared >/data/file; exec sleep 9999']}
-  reader: {<<: *service, command: [sh, -c, 'until cat /data/file; do sleep 1; done; exec sleep 9999']}
-volumes:
-  files: {x-argon: {size: 512MiB, replicas: 1}}
-EOF
-must argon apply -f /tmp/shop
-eventually 'shared$' argon app logs shop-reader
-must argon delete -f /tmp/shop --volumes --yes
-
 step "refuse to remove a share that is in use"
 expect 'user.*web' argon share rm home --yes
 must argon app rm user --force --yes
@@ -104,4 +90,18 @@ eventually 'one$' argon app logs late
 step "remove the share"
 must argon app rm late --force --yes
 must argon share rm home --yes
+
+step "run a Compose project whose services share a volume"
+mkdir /tmp/shop
+cat >/tmp/shop/compose.yaml <<'EOF'
+x-service: &service {image: web, stop_grace_period: 1s, mem_limit: 64m, volumes: [files:/data]}
+services:
+  writer: {<<: *service, command: [sh, -c, 'echo shared >/data/file; exec sleep 9999']}
+  reader: {<<: *service, command: [sh, -c, 'until cat /data/file; do sleep 1; done; exec sleep 9999']}
+volumes:
+  files: {x-argon: {size: 512MiB, replicas: 1}}
+EOF
+must argon apply -f /tmp/shop
+eventually 'shared$' argon app logs shop-reader
+must argon delete -f /tmp/shop --volumes --yes
 step done

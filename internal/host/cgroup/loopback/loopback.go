@@ -65,8 +65,8 @@ func Block(d cgroup.Dirs, ports Ports) error {
 
 // Exempt overrides Block for one v2 cgroup, whose container uses the host's network. Its processes may connect to
 // loopback addresses, and may bind privileged ports, which the capabilities of a user namespace do not allow. They can
-// neither connect to nor bind the given ports, on any host. Their sockets get a mark (SO_MARK) for the packet filter.
-// Exempt requires Linux 5.12.
+// neither connect to nor bind the given ports, on any host, and cannot bind the DNS port on all addresses, because the
+// gateways need it. Their sockets get a mark (SO_MARK) for the packet filter. Exempt requires Linux 5.12.
 func Exempt(dir string, ports Ports, mark int32) error {
 	group, err := os.Open(dir)
 	if err != nil {
@@ -79,14 +79,26 @@ func Exempt(dir string, ports Ports, mark int32) error {
 			asm.Mov.Imm(asm.R0, verdict).WithSymbol("address"), asm.Return(),
 			asm.Mov.Imm(asm.R0, refuse).WithSymbol("refuse"), asm.Return())
 	}
+	bind := filter(allowPrivileged)
 	setMark := asm.Instructions{
 		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
 	}
 	return errors.Join(
 		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, filter(allowPrivileged)),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, filter(allowPrivileged)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4, 4), bind...)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, 16), bind...)),
 		attachFilters(group, filter(allow), filter(allow)))
+}
+
+// refuseWildcardDNS returns a program fragment that rejects the DNS port if the address of size bytes at offset is zero.
+func refuseWildcardDNS(offset, size int16) asm.Instructions {
+	code := asm.Instructions{
+		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Half), asm.Xor.Imm(asm.R2, dnsPort),
+	}
+	for at := offset; at < offset+size; at += 4 {
+		code = append(code, asm.LoadMem(asm.R3, asm.R1, at, asm.Word), asm.Or.Reg(asm.R2, asm.R3))
+	}
+	return append(code, asm.JEq.Imm(asm.R2, 0, "refuse"))
 }
 
 func attachFilters(group *os.File, ipv4, ipv6 asm.Instructions) error {
