@@ -66,7 +66,8 @@ var parityCases = []parityCase{
 	{name: "command-both", image: echoImage, flags: "--entrypoint echo", args: "a b"},
 	{name: "command-no-entrypoint", image: echoImage, flags: "--entrypoint=", args: "echo a"},
 
-	{name: "mounts-system", script: printMounts("/proc|/proc/sys|/sys|/dev/pts|/dev/shm|/dev/mqueue") + "; ls /dev; readlink /etc/mtab"},
+	{name: "mounts-system", script: printMounts("/proc|/proc/sys|/sys|/dev/pts|/dev/shm|/dev/mqueue") + "; ls /dev | grep -vx argon; readlink /etc/mtab"},
+	{name: "mounts-helper", script: "ls /dev", differs: "`/dev/argon`", argon: "argon"},
 	{name: "mounts-shm", flags: "--shm-size 100m", script: "stat -f -c %b /dev/shm; stat -c %a /dev/shm"},
 	{name: "mounts-shm-default", script: "df -k /dev/shm", differs: "`/dev/shm`", argon: "131072"},
 	{name: "mounts-tmpfs", flags: "--tmpfs /a:noexec,size=1m,mode=700 --tmpfs /b:exec", script: printMounts("/a|/b") + "; stat -c %a /a /b; stat -f -c %b /a"},
