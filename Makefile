@@ -20,6 +20,7 @@ GUEST   := build/tiny.img
 PROGRAM := build/program
 DEMO_GUEST := build/nfs.img
 SEAWEEDFS := build/seaweedfs/bin/weed
+OPENTOFU  := build/opentofu/bin/tofu
 WEB_MODULES := web/node_modules/.package-lock.json
 
 # Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
@@ -80,6 +81,14 @@ web-check: web-deps ## Check the web console's types and formatting, and that it
 	@out=$$(mktemp -d) && trap 'rm -rf "$$out"' EXIT && (cd web && npm run build -- --logLevel warn --outDir "$$out") && \
 		diff -rq "$$out" internal/rpc/console/dist || { echo "web-check: the bundle is stale: run make web" >&2; exit 1; }
 
+.PHONY: terraform
+terraform: ## Build bin/terraform-provider-argon
+	$(GO) build -C terraform -o ../bin/terraform-provider-argon
+
+.PHONY: terraform-docs
+terraform-docs: terraform $(OPENTOFU) ## Generate the provider's reference in terraform/docs
+	terraform/docs.sh $(abspath $(OPENTOFU) bin)
+
 .PHONY: deb
 deb: deb-amd64 deb-arm64 ## Build bin/argon_amd64.deb and bin/argon_arm64.deb
 
@@ -111,13 +120,17 @@ needs-ci:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(TEST_NEEDS) $(CI_NEEDS) $(CEPH_NEEDS)
 
 .PHONY: needs-long
-needs-long: needs-ci $(SEAWEEDFS)
+needs-long: needs-ci $(SEAWEEDFS) $(OPENTOFU)
 	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime smbd=samba
 	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld prometheus=prometheus docker-registry=docker-registry
 
 $(SEAWEEDFS):
 	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the weed binary of SeaweedFS to $@" >&2; exit 1; }
 	micromamba create --yes --quiet --prefix $(abspath build/seaweedfs) --channel conda-forge seaweedfs=4.18
+
+$(OPENTOFU):
+	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the tofu binary of OpenTofu to $@" >&2; exit 1; }
+	micromamba create --yes --quiet --prefix $(abspath build/opentofu) --channel conda-forge opentofu=1.11
 
 .PHONY: needs-ceph
 needs-ceph: ## Install Ceph and nbdkit, the optional baselines for make bench
@@ -147,6 +160,7 @@ SLOW_PACKAGES = $$(grep -rlE --include '*_test.go' --exclude-dir e2e '^func ($(S
 .PHONY: test
 test: needs-test build $(GUEST) ## Run unit tests, 100 simulation seeds and the main end-to-end tests
 	$(GO) test $(UNIT) -skip '^(TestSoak.*|$(SLOW))$$' $(PACKAGES) | $(REPORT)
+	$(GO) test -C terraform -json ./... | $(REPORT)
 	$(E2E) -parallel 3 -timeout 20m -tier quick | $(REPORT)
 
 .PHONY: test-slow
@@ -169,6 +183,11 @@ test-race-core: needs-ci ## Run the replication and fencing tests with the race 
 .PHONY: test-e2e
 test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or qualify
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
+
+.PHONY: test-terraform
+test-terraform: needs-ci terraform-docs build $(GUEST) ## Test the Terraform provider with OpenTofu, and check its reference (needs root)
+	@git diff --quiet terraform/docs || { echo "test-terraform: the provider's reference was stale: commit it" >&2; exit 1; }
+	$(E2E) -parallel 2 -timeout 40m -run '^TestTerraform' | $(REPORT)
 
 .PHONY: test-platform
 test-platform: needs-test build $(GUEST) ## Run the tests that depend most on the versions of QEMU and runc
@@ -250,6 +269,7 @@ bench-scale: ## Benchmark resource use and failure recovery with 50, 500 and 5,0
 .PHONY: lint
 lint: ## Check formatting, and run the linters in .golangci.yml
 	$(LINT) run
+	lint=$$($(subst go tool,go tool -n,$(LINT))) && cd terraform && $$lint run
 
 .PHONY: format
 format: ## Format the Go code
@@ -257,7 +277,7 @@ format: ## Format the Go code
 
 # Writes the files in REFERENCE_FILES below the directory given as the next argument.
 REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin
-REFERENCE_FILES := docs/reference/cli.md docs/reference/api.md internal/cli/apply/comments.json
+REFERENCE_FILES := docs/reference/cli.md docs/reference/api.md api/schema/comments/comments.json
 
 .PHONY: generate
 generate: ## Generate the API code from api/**/*.proto, and the CLI and API reference in docs/reference

@@ -72,6 +72,8 @@ var Long = []string{
 	"TestRegistryTokens",
 	// These tests build and boot Debian in containers.
 	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport", "TestSystemContainerOnDebian",
+	// These tests run OpenTofu, as `make test-terraform` does.
+	"TestTerraformExamples", "TestTerraformInterruptions",
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.

@@ -1,8 +1,6 @@
 package apply
 
 import (
-	_ "embed"
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -12,17 +10,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/api/schema/comments"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
-
-// commentsJSON maps the full names of kinds and fields to their comments. "make generate" writes it.
-//
-//go:embed comments.json
-var commentsJSON []byte
 
 // NewExplainCommand returns the "argon explain" command.
 func NewExplainCommand(sess *session.Session) *cobra.Command {
@@ -43,14 +37,10 @@ func explain(w io.Writer, subject string) error {
 	if err != nil {
 		return err
 	}
-	var comments map[protoreflect.FullName]string
-	if err := json.Unmarshal(commentsJSON, &comments); err != nil {
-		return fmt.Errorf("decode the embedded comments: %w", err)
-	}
 	var entries []string
 	add := func(heading string, of protoreflect.FullName) {
 		const indent = "\n    "
-		lines := output.Wrap(comments[of], output.HelpWidth-len(indent))
+		lines := output.Wrap(comments.Of(of), output.HelpWidth-len(indent))
 		entries = append(entries, strings.TrimSpace(heading+indent+strings.Join(lines, indent)))
 	}
 	r := schema.New(kind)

@@ -240,9 +240,9 @@ func each[D any](list descriptorList[D]) iter.Seq[D] {
 	}
 }
 
-// specComments returns a JSON object with the comments of the kinds and of the fields in their specs, by full name.
-// "argon explain" needs them, and the generated Go code lacks them.
-func specComments(files []protoreflect.FileDescriptor) string {
+// resourceComments returns a JSON object with the comments of the kinds and of their fields, by full name.
+// Package comments embeds it.
+func resourceComments(files []protoreflect.FileDescriptor) string {
 	comments := map[protoreflect.FullName]string{}
 	var add func(d protoreflect.Descriptor, inside protoreflect.MessageDescriptor)
 	add = func(d protoreflect.Descriptor, inside protoreflect.MessageDescriptor) {
@@ -260,7 +260,7 @@ func specComments(files []protoreflect.FileDescriptor) string {
 	for _, f := range files {
 		for m := range each(f.Messages()) {
 			if schema.KindOfMessage(m) != nil {
-				add(m, m.Fields().ByName(schema.SpecPath).Message())
+				add(m, m)
 			}
 		}
 	}

@@ -40,9 +40,9 @@ func run(args []string) error {
 			return fmt.Errorf("read schema: %w", err)
 		}
 		return writeFiles(args[2], map[string]string{
-			"docs/reference/cli.md":            cliReference(root),
-			"docs/reference/api.md":            apiReference(files),
-			"internal/cli/apply/comments.json": specComments(files),
+			"docs/reference/cli.md":             cliReference(root),
+			"docs/reference/api.md":             apiReference(files),
+			"api/schema/comments/comments.json": resourceComments(files),
 		})
 	}
 	return errors.New("usage: docgen reference SCHEMA DIR | docgen man DIR")

@@ -1,0 +1,4 @@
+resource "argon_domain" "example" {
+  name       = "example.com"
+  cluster_ca = true
+}

@@ -1,0 +1,4 @@
+resource "argon_user" "alice" {
+  name   = "alice"
+  groups = [argon_group.developers.name]
+}

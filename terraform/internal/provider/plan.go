@@ -1,0 +1,145 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+
+	"connectrpc.com/connect"
+	"github.com/hashicorp/terraform-plugin-framework/path"
+	"github.com/hashicorp/terraform-plugin-framework/resource"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/terraform/internal/attribute"
+)
+
+// ModifyPlan replaces Terraform's proposal, and tries the change in a dry run.
+func (m managed) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest, res *resource.ModifyPlanResponse) {
+	config, prior := objectOf(req.Config.Raw), objectOf(req.State.Raw)
+	imported, _ := req.Private.GetKey(ctx, importedKey) // It fails only for an invalid key.
+	key := attribute.Object{keyName: cmp.Or(text(config, keyName), text(prior, keyName))}
+	m.setProject(key, prior, config)
+	m.run(ctx, "plan", key, &res.Diagnostics, func(ctx context.Context, o operation) (err error) {
+		p := planning{o, attribute.Planner{Codec: o.Codec, Imported: imported != nil}, config, prior}
+		res.RequiresReplace = p.replacements()
+		var plan attribute.Object
+		switch destroys := config == nil || len(res.RequiresReplace) > 0; {
+		case destroys && prior[keyProtection] == true:
+			return errProtected
+		case config == nil:
+			return nil
+		case prior == nil:
+			plan, err = p.plan(nil, attribute.Unknown{}), p.tryCreation(ctx)
+		case destroys: // Terraform now plans the creation of the replacement.
+			plan = p.plan(nil, attribute.Unknown{})
+		default:
+			plan, err = p.planUpdate(ctx)
+		}
+		if err == nil {
+			res.Plan.Raw = attribute.ToTerraform(req.Plan.Raw.Type(), plan)
+		}
+		return err
+	})
+}
+
+// planning plans the change of one resource. prior is nil for a creation, and config is nil for a deletion.
+type planning struct {
+	operation
+
+	planner       attribute.Planner
+	config, prior attribute.Object
+}
+
+func (p planning) replacements() path.Paths {
+	if p.config == nil || p.prior == nil {
+		return nil
+	}
+	paths := p.planner.Replacements(p.inputs(), attribute.Versions{Config: p.config, Prior: p.prior}, path.Empty())
+	if project := p.config[keyProject]; project != nil && project != p.prior[keyProject] {
+		paths = append(paths, path.Root(keyProject))
+	}
+	return paths
+}
+
+// plan returns the planned state. See attribute.Versions for the arguments.
+func (p planning) plan(now, next attribute.Value) attribute.Object {
+	versions := attribute.Versions{Config: p.config, Now: now, Next: next}
+	if p.prior != nil {
+		versions.Prior = p.prior
+	}
+	plan := p.planner.Plan(p.inputs(), versions)
+	p.setProject(plan, p.config, p.prior)
+	carry(plan, p.config, keySecretsVersion, keyTimeouts)
+	carry(plan, p.prior, keyID, p.status.Name)
+	if !reflect.DeepEqual(plan, p.prior) {
+		plan[p.status.Name] = attribute.Unknown{}
+	}
+	if p.prior == nil {
+		plan[keyID] = attribute.Unknown{}
+	}
+	return plan
+}
+
+func (p planning) tryCreation(ctx context.Context) error {
+	if attribute.HasUnknown(p.config) || p.source != nil {
+		return nil
+	}
+	r, err := p.decode(p.config)
+	if err != nil {
+		return err
+	}
+	req := &argonv1.CreateResourceRequest{Resource: schema.Wrap(r), ValidateOnly: true}
+	if _, err = p.Resources.CreateResource(ctx, req); is(err, argonv1.ErrorReason_ERROR_REASON_EXISTS) {
+		// This may be a replacement, which must be checked before its predecessor is destroyed.
+		r.GetMeta().Name = otherName(r.GetMeta().GetName())
+		_, err = p.Resources.CreateResource(ctx, req)
+	}
+	return certain(err)
+}
+
+// otherName returns a name of the same form.
+func otherName(name string) string {
+	if name[0] == 'x' {
+		return "y" + name[1:]
+	}
+	return "x" + name[1:]
+}
+
+// certain returns the error of a dry run if no other change in the plan can remove its cause, as a larger quota could.
+func certain(err error) error {
+	if is(err, argonv1.ErrorReason_ERROR_REASON_INVALID, argonv1.ErrorReason_ERROR_REASON_RUNNING) || !connect.IsWireError(err) {
+		return err
+	}
+	return nil
+}
+
+func (p planning) planUpdate(ctx context.Context) (attribute.Object, error) {
+	now, err := p.current(ctx, p.prior)
+	if err != nil || now == nil || attribute.HasUnknown(p.config) {
+		return p.plan(nil, attribute.Unknown{}), err
+	}
+	req, err := p.updateRequest(p.config, p.prior, now)
+	if err != nil {
+		return nil, err
+	}
+	unchanged := p.plan(nil, nil)
+	if req == nil {
+		return unchanged, nil
+	}
+	req.ValidateOnly = true
+	res, err := p.Resources.UpdateResource(ctx, req)
+	switch {
+	case err == nil:
+		p.warnOfRestart(now, res)
+		return p.plan(p.merged(now, attribute.Encode), p.merged(schema.Unwrap(res.GetResource()), attribute.Encode)), nil
+	case certain(err) != nil:
+		return nil, err
+	case reflect.DeepEqual(unchanged, p.prior):
+		p.warn(now, "The plan ignores the attributes that the configuration omits, because a dry run has failed: "+err.Error())
+		return unchanged, nil
+	case !is(err, argonv1.ErrorReason_ERROR_REASON_NOT_FOUND): // The plan usually creates what is missing.
+		p.warn(now, "The update will fail, unless another change removes the cause: "+err.Error())
+	}
+	return p.plan(nil, attribute.Unknown{}), nil
+}
