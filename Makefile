@@ -123,6 +123,7 @@ needs-ci:
 needs-long: needs-ci $(SEAWEEDFS) $(OPENTOFU)
 	@scripts/need.sh $(EMULATOR_NEEDS) pebble=pebble podman=podman faketime=faketime smbd=samba
 	@scripts/need.sh keepalived=keepalived ufw=ufw firewalld=firewalld prometheus=prometheus docker-registry=docker-registry
+	@scripts/need.sh ansible=ansible-core
 
 $(SEAWEEDFS):
 	@command -v micromamba >/dev/null || { echo "need: install micromamba, or copy the weed binary of SeaweedFS to $@" >&2; exit 1; }
@@ -277,7 +278,7 @@ format: ## Format the Go code
 
 # Writes the files in REFERENCE_FILES below the directory given as the next argument.
 REFERENCE = $(BUF) build -o - | $(GO) run ./internal/cli/docgen reference /dev/stdin
-REFERENCE_FILES := docs/reference/cli.md docs/reference/api.md api/schema/comments/comments.json
+REFERENCE_FILES := docs/reference/cli.md docs/reference/api.md docs/reference/openapi.yaml api/schema/comments/comments.json
 
 .PHONY: generate
 generate: ## Generate the API code from api/**/*.proto, and the CLI and API reference in docs/reference

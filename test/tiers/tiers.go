@@ -74,6 +74,8 @@ var Long = []string{
 	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport", "TestSystemContainerOnDebian",
 	// These tests run OpenTofu, as `make test-terraform` does.
 	"TestTerraformExamples", "TestTerraformInterruptions",
+	// These tests use third-party clients.
+	"TestOpenAPIClient", "TestAnsibleInventory",
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.

@@ -42,6 +42,7 @@ func run(args []string) error {
 		return writeFiles(args[2], map[string]string{
 			"docs/reference/cli.md":             cliReference(root),
 			"docs/reference/api.md":             apiReference(files),
+			"docs/reference/openapi.yaml":       openAPI(files),
 			"api/schema/comments/comments.json": resourceComments(files),
 		})
 	}

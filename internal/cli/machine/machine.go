@@ -37,7 +37,8 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		checkpointCommand(sess), suspendCommand(sess), resumeCommand(sess), cloneCommand(sess),
 		cloudInitCommand(sess), networkCommand(sess), vncCommand(sess), screenshotCommand(sess), setCommand(sess),
 		pauseCommand(sess), unpauseCommand(sess), resetCommand(sess), restartCommand(sess), renameCommand(sess),
-		importCommand(sess), exportCommand(sess), profileCommand(sess), cdCommand(sess), floppyCommand(sess), diskCommand(sess))
+		importCommand(sess), exportCommand(sess), profileCommand(sess), cdCommand(sess), floppyCommand(sess), diskCommand(sess),
+		inventoryCommand(sess))
 	cmd.Aliases = []string{"vm"}
 	return cmd
 }
