@@ -4,6 +4,7 @@ import (
 	_ "embed"
 	"fmt"
 	"net"
+	"net/http"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -88,7 +89,7 @@ func TestNASOnDebian(t *testing.T) {
 	}
 	nas := imageCluster{&harness.Cluster{T: t}, t.TempDir()}
 	nfsPort, smbPort := freePort(t), freePort(t)
-	nas.write("ganesha.conf", nasGanesha, nas.dir, nfsPort)
+	nas.write("ganesha.conf", nasGanesha, nas.dir, nfsPort, "127.0.0.1")
 	nas.write("smb.conf", nasSamba, nas.dir, smbPort)
 	nas.locally("mkdir -p -m 1777 files files/public; mkdir state; echo film >files/old; " +
 		`printf 's3cret\ns3cret\n' | smbpasswd -c smb.conf -s -a root`)
@@ -103,6 +104,64 @@ func TestNASOnDebian(t *testing.T) {
 	}
 	t.Log(host.Run(t, fmt.Sprintf("nfs_port=%d smb_port=%d\n", nfsPort, smbPort)+shareHostScript+nasScript))
 	nas.locally(`[ "$(echo $(cat files/held files/public/two files/smb))" = "before after two smb" ]`)
+}
+
+// nasProject appends numbers to a file on the NAS, and serves the last number that it has synced.
+const nasProject = `name: shop
+services:
+  writer:
+    image: box
+    mem_limit: 64m
+    stop_grace_period: 1s
+    volumes: [nas:/data]
+    command: [busybox, sh, -ec, 'busybox httpd -h /dev/shm; n=$$(busybox wc -l </data/ledger); while busybox sleep 0.1; do
+      n=$$((n + 1)); echo $$n >>/data/ledger; busybox sync /data/ledger; echo $$n >/dev/shm/index.html; done']
+    x-argon: {routes: [{host: %s, port: 80}]}
+volumes:
+  nas: {driver_opts: {type: nfs, o: addr=%s, device: ":/media"}}
+`
+
+// TestNASFailover cuts the power of a server on which a Compose service writes to a NAS, and then drains the next server.
+func TestNASFailover(t *testing.T) {
+	t.Parallel()
+	c := routeCluster{startImageCluster(t)}
+	c.locally("mkdir -p files state root/bin; touch files/ledger; cp $(command -v busybox) root/bin; tar -C root -cf root.tar .")
+	c.write("ganesha.conf", nasGanesha, c.dir, 2049, clientAddress)
+	must(t, c.AtClients(func() error {
+		c.serve("ganesha.nfsd -F -f ganesha.conf -L ganesha.log -p ganesha.pid")
+		return nil
+	}))
+	powerOff := map[string]func(){}
+	for i, name := range []string{"a", "b", "c"} {
+		host := harness.DebianHost{Index: i, Programs: []string{"runc"}, Modules: shareHostModules}
+		powerOff[name] = host.Join(c.Cluster, name, "--roles", "compute")
+	}
+	c.prints("image import box root.tar --format app", "")
+	c.write("compose.yaml", nasProject, siteHost, clientAddress)
+	c.Eventually("the project starts", func() bool { _, err := c.S(1).Exec(t.Context(), "apply", "-f", c.dir); return err == nil })
+
+	browser, synced := c.browser(c.S(1).Address, clusterCA(c.Cluster)), 0
+	progresses := func(lost string) (server string) {
+		c.Eventually("the service writes on a server other than "+lost, func() bool {
+			page, _ := request(browser, http.MethodGet, "https://"+siteHost+"/")
+			var n int
+			_, _ = fmt.Sscanf(page, "200 %d", &n)
+			m, _ := c.Machine(c.S(1), "shop-writer-1")
+			if server = m.GetStatus().GetServerName(); server == lost || n < synced+10 {
+				return false
+			}
+			synced = n
+			return true
+		})
+		return server
+	}
+	first := progresses("")
+	powerOff[first]()
+	second := progresses(first)
+	c.prints("server drain --yes "+second, "")
+	progresses(second)
+	c.prints("delete -f . --volumes --yes", "")
+	c.locally(fmt.Sprintf("n=$(wc -l <files/ledger); [ $n -ge %d ]; seq $n | cmp - files/ledger", synced))
 }
 
 func freePort(t *testing.T) int {
@@ -125,7 +184,7 @@ func (c imageCluster) serve(line string) {
 }
 
 const nasGanesha = `NFS_CORE_PARAM {
-	NFS_Port = %[2]d; Bind_addr = 127.0.0.1; Protocols = 4; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false;
+	NFS_Port = %[2]d; Bind_addr = %[3]s; Protocols = 4; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false;
 }
 NFSV4 { Minor_Versions = 1; Graceless = true; Lease_Lifetime = 120; Only_Numeric_Owners = true; RecoveryRoot = "%[1]s/state"; }
 EXPORT {

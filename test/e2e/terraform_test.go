@@ -195,7 +195,17 @@ func TestTerraformExamples(t *testing.T) {
 	t.Parallel()
 	f := startTofu(t)
 	f.useExamples()
+	f.locally("mkdir -p root/sbin; cp $(command -v busybox) root/sbin/init; tar -C root -cf root.tar .")
+	f.prints("image import root root.tar --format root-disk", "")
 	before := f.inventory(f.S(1))
+	f.write("container.tf", `resource "argon_machine" "box" {
+		name         = "box"
+		image        = "root"
+		memory_bytes = "64MiB"
+		stop_timeout = "1s"
+		container    = { system = true }
+		networks     = [{ network_id = "default" }]
+	}`)
 	f.write("data.tf", `data "argon_machine" "db" { name = argon_machine.db.name }
 		output "cpus" { value = data.argon_machine.db.cpus }`)
 	if out := f.run("apply -auto-approve"); !regexp.MustCompile(`cpus = 2\s+db_address = "10\.20\.0\.`).MatchString(out) {
@@ -239,7 +249,24 @@ func TestTerraformExamples(t *testing.T) {
 	f.prints("route rm www.example.com", "")
 	f.applies("changes by hand", "update argon_machine.db", "create argon_route.www")
 
+	undo = f.edit("machine", "cpus ", "labels = { a = \"b\" }\nlifecycle { ignore_changes = [priority] }\ncpus ")
+	f.prints("machine set db --priority high", "")
+	f.applies("a change beside an ignored one", "update argon_machine.db")
+	f.prints("machine show db", "high")
+	undo()
+	const ssh, www = "{ cluster_port = 2222, guest_port = 22 }", "{ cluster_port = 8080, guest_port = 80 }"
+	f.edit("machine", "cpus ", "ports = ["+ssh+", "+www+"]\ncpus ")
+	f.applies("two ports", "update argon_machine.db")
+	undo = f.edit("machine", ssh+", "+www, www+", "+ssh)
+	f.applies("another order of the ports", "update argon_machine.db")
+	undo()
+	f.refuses("machine", "cpus ", "labels = { a = null }\ncpus ", "null")
+
 	f.reimport()
+	f.edit("share", "office.id", "office.name")
+	f.edit("network", `"work"`, `"home"`)
+	f.edit("machine", "cpus ", "priority = \"low\"\ncpus ")
+	f.applies("a rename after the import", "update argon_machine.db", "update argon_network.office", "update argon_share.files")
 	f.prints("machine migrate db", "")
 	f.plans("after a live migration")
 	lost := f.ByName(f.Running(f.S(1), "db"))

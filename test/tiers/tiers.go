@@ -46,7 +46,7 @@ var Long = []string{
 	"TestClusterShutdown", "TestHAPauseFaults", "TestStartOrder", "TestPause",
 	// These tests run inside an emulated machine that acts as the server.
 	"TestDisksOnDebian", "TestShimOnDebian", "TestAppSharesOnDebian", "TestCgroupV2Only", "TestPassthrough",
-	"TestNASOnDebian",
+	"TestNASOnDebian", "TestNASFailover",
 	// These tests emulate Xen hosts or other architectures.
 	"TestXen417Conformance", "TestXen420Conformance", "TestXenCluster", "TestXenPreCopy", "TestXenMachines",
 	"TestXenGuests", "TestArchitectures", "TestARM64Server",

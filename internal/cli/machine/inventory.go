@@ -18,7 +18,10 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
-const sshPort = 22
+const (
+	sshPort     = 22
+	localServer = "localhost"
+)
 
 func inventoryCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
@@ -38,7 +41,7 @@ the machine's first address.`,
 			return err
 		}
 		server, _, _ := net.SplitHostPort(c.LastServer()) // It is empty for the local socket.
-		return json.NewEncoder(sess.Out).Encode(inventory(machines, cmp.Or(server, "localhost")))
+		return json.NewEncoder(sess.Out).Encode(inventory(machines, cmp.Or(server, localServer)))
 	})
 	return cmd
 }
@@ -88,6 +91,7 @@ func hostVariables(m *argonv1.Machine, server string) map[string]any {
 	}
 	if host, port := sshEndpoint(m, server); host != "" {
 		variables["ansible_host"], variables["ansible_port"] = host, port
+		variables["ansible_ssh_extra_args"] = "-o HostKeyAlias=" + m.GetMeta().GetId() // A guest can report another host's address.
 	}
 	return variables
 }
@@ -95,10 +99,11 @@ func hostVariables(m *argonv1.Machine, server string) map[string]any {
 // sshEndpoint returns an empty host if a machine has no known address.
 func sshEndpoint(m *argonv1.Machine, server string) (host string, port uint32) {
 	for _, p := range m.GetSpec().GetPorts() {
-		if p.GetGuestPort() != sshPort || p.GetUdp() {
+		a := record.PortAddress(p)
+		if p.GetGuestPort() != sshPort || p.GetUdp() || a.IsLoopback() && server != localServer {
 			continue
 		}
-		if a := record.PortAddress(p); a.IsValid() && !a.IsUnspecified() {
+		if a.IsValid() && !a.IsUnspecified() {
 			server = a.String()
 		}
 		return server, p.GetClusterPort()

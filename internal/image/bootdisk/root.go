@@ -42,7 +42,7 @@ func dataBytes(name string, about fs.FileInfo) (total int64, _ error) {
 	if stat, ok := about.Sys().(*syscall.Stat_t); !ok || !about.Mode().IsRegular() || stat.Blocks*sectorSize >= about.Size() {
 		return about.Size(), nil
 	}
-	f, err := os.Open(name) // The file system may compress the data, so the number of blocks is no answer.
+	f, err := os.Open(name) // The file system may compress the data, so the number of blocks would be misleading.
 	if err != nil {
 		return 0, err
 	}

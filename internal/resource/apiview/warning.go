@@ -228,7 +228,7 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 	return w
 }
 
-// appWarnings reports the failures that leave an app down until somebody acts.
+// appWarnings reports the failures that leave an app down until a user acts.
 func appWarnings(st *catalog.State, app *catalogv1.App) []Warning {
 	condition, problem := "app-exited", appplan.Exited(st, app)
 	if problem == "" && app.GetUpdatePaused() {

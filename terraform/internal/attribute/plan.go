@@ -4,6 +4,8 @@ import (
 	"reflect"
 
 	"github.com/hashicorp/terraform-plugin-framework/path"
+
+	"github.com/argon-cluster/argon/api/schema"
 )
 
 // Planner decides what a change of one resource does.
@@ -15,6 +17,8 @@ type Planner struct {
 	Codec
 	// Imported is set if the resource was imported, so that the state may lack the values that directed its creation.
 	Imported bool
+	// ExactReferences plans each reference as it is configured. Whether a name equals an ID depends on the other changes.
+	ExactReferences bool
 }
 
 // Versions holds one attribute or object at several points.
@@ -64,7 +68,7 @@ func (p Planner) plan(a *Attribute, v Versions, inNewObject bool) Value {
 		return list
 	case isObject(a.Field):
 		return p.Plan(a.Children, v)
-	case v.Prior != nil && !p.changes(a, v):
+	case v.Prior != nil && !p.changes(a, v) && (!p.ExactReferences || schema.RefersTo(a.Field) == nil):
 		return v.Prior
 	}
 	return v.Config

@@ -75,7 +75,7 @@ func TestReplacements(t *testing.T) {
 		{name: "other notation", kind: "floating-ip", prior: `{"ips": ["2001:db8::1"]}`, config: `{"ips": ["2001:DB8:0::1"]}`},
 	} {
 		versions := Versions{Prior: parse(t, tc.prior), Config: parse(t, tc.config)}
-		got := Planner{codec, tc.imported}.Replacements(Spec(schema.Kind(tc.kind)), versions, path.Empty())
+		got := Planner{Codec: codec, Imported: tc.imported}.Replacements(Spec(schema.Kind(tc.kind)), versions, path.Empty())
 		if got.String() != "["+tc.want+"]" {
 			t.Errorf("%s: got %v, want [%s]", tc.name, got, tc.want)
 		}

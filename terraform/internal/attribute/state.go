@@ -22,7 +22,7 @@ func (c Codec) refresh(a *Attribute, prior Value, m protoreflect.Message) Value 
 		return nil
 	case prior != nil && a.Immutable && schema.RefersTo(f) == nil:
 		return prior // An action may change such a field, as it adds disks to a store. That must not cause a replacement.
-	case a.unreadable(), prior != nil && !isObject(f) && c.satisfies(a, m, prior):
+	case a.unreadable(), prior != nil && !isObject(f) && c.Satisfies(a, m, prior):
 		return prior
 	case isObject(f) && f.IsList() && (m.Has(f) || prior != nil):
 		list := []Value{}
@@ -60,8 +60,8 @@ func Import(l List, m protoreflect.Message) Object {
 	return object
 }
 
-// satisfies reports whether a field of m has the wanted value, or one that the schema declares equivalent.
-func (c Codec) satisfies(a *Attribute, m protoreflect.Message, want Value) bool {
+// Satisfies reports whether a field of m has a value, or one that the schema declares equivalent.
+func (c Codec) Satisfies(a *Attribute, m protoreflect.Message, want Value) bool {
 	f, wanted := a.Field, m.New()
 	if HasUnknown(want) || c.decode(a, want, wanted) != nil {
 		return false
@@ -69,8 +69,8 @@ func (c Codec) satisfies(a *Attribute, m protoreflect.Message, want Value) bool 
 	return schema.Satisfies(f, m.Get(f), wanted.Get(f)) && (!f.HasOptionalKeyword() || m.Has(f) == wanted.Has(f))
 }
 
-// same is like satisfies, for a value in the state. Null equals the empty value.
+// same is like Satisfies, for a value in the state. Null equals the empty value.
 func (c Codec) same(a *Attribute, prior, want Value) bool {
 	m := dynamicpb.NewMessage(a.Field.ContainingMessage())
-	return c.decode(a, prior, m) == nil && c.satisfies(a, m, want)
+	return c.decode(a, prior, m) == nil && c.Satisfies(a, m, want)
 }

@@ -1,6 +1,8 @@
 package attribute
 
 import (
+	"slices"
+
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
@@ -13,9 +15,7 @@ func (c Codec) Update(l List, config Value, now, next protoreflect.Message, with
 		return nil, err
 	}
 	for _, a := range l {
-		switch v := field(config, a.Name); {
-		case a.CreateOnly, a.Immutable, isSecret(a), v == nil && onlyChosen(a, now):
-		case isObject(a.Field) || !c.satisfies(a, now, v):
+		if !a.CreateOnly && !a.Immutable && !c.holds(a, field(config, a.Name), now) {
 			paths = append(paths, a.Path)
 		}
 	}
@@ -24,20 +24,39 @@ func (c Codec) Update(l List, config Value, now, next protoreflect.Message, with
 
 func isSecret(a *Attribute) bool { return a.Secret || schema.NamesSecret(a.Field) }
 
-// onlyChosen reports whether a field holds nothing but the cluster's choices.
-func onlyChosen(a *Attribute, m protoreflect.Message) bool {
-	if a.Chosen || !m.Has(a.Field) {
+// holds reports whether a field of m has the configured values, and otherwise only the cluster's choices. It may be false
+// because of a default, which only a dry run recognizes.
+func (c Codec) holds(a *Attribute, config Value, m protoreflect.Message) bool {
+	allHold := func(config Value, m protoreflect.Message) bool {
+		return !slices.ContainsFunc(a.Children, func(child *Attribute) bool { return !c.holds(child, field(config, child.Name), m) })
+	}
+	switch f, v := a.Field, m.Get(a.Field); {
+	case isSecret(a), config == nil && (a.Chosen || a.CreateOnly || !m.Has(f)):
 		return true
+	case !isObject(f):
+		return c.Satisfies(a, m, config)
+	case !f.IsList():
+		return m.Has(f) && (config != nil || a.Children.Contains(isChosen)) && allHold(config, v.Message())
 	}
-	if !isObject(a.Field) || a.Field.IsList() || !a.Children.Contains(isChosen) {
-		return false
-	}
-	for _, child := range a.Children {
-		if !onlyChosen(child, m.Get(a.Field).Message()) {
+	list, _ := config.([]Value)
+	for i := range min(len(list), m.Get(a.Field).List().Len()) {
+		if !allHold(list[i], m.Get(a.Field).List().Get(i).Message()) {
 			return false
 		}
 	}
-	return true
+	return len(list) == m.Get(a.Field).List().Len()
+}
+
+// WithSecrets adds the write-only values of a configuration to a plan, which lacks them. It modifies the plan.
+func (l List) WithSecrets(plan Object, config Value) Object {
+	for _, a := range l {
+		if a.Secret {
+			put(plan, a.Name, field(config, a.Name))
+		} else if inner, ok := plan[a.Name].(Object); ok {
+			a.Children.WithSecrets(inner, field(config, a.Name))
+		}
+	}
+	return plan
 }
 
 // keep copies the values that an update must not change to next. It returns the paths of the secrets that remain in next.

@@ -50,7 +50,9 @@ func FromTerraform(v tftypes.Value) Value {
 	_ = v.As(&fields) // No other type is left.
 	object := Object{}
 	for name, field := range fields {
-		put(object, name, FromTerraform(field))
+		if object[name] = FromTerraform(field); object[name] == nil && !v.Type().Is(tftypes.Map{}) {
+			delete(object, name)
+		}
 	}
 	return object
 }

@@ -147,10 +147,15 @@ func (a api) codec(ctx context.Context, cancel context.CancelCauseFunc) attribut
 // awaitReady waits until a resource has reached its desired state, and returns its last known version even after an error.
 // It does not wait for a condition that the write has already warned of, because only another change can end that.
 func (a api) awaitReady(ctx context.Context, r schema.Object, warnings []string) (schema.Object, error) {
-	for {
+	for lastUnready := time.Now(); ; { // The cluster's clock may differ.
 		ready, failed := schema.Condition(r, schema.Ready), schema.Condition(r, schema.Failed)
+		if !ready.GetHolds() {
+			lastUnready = time.Now()
+		}
 		switch {
-		case ready.GetHolds() && time.Since(ready.GetSince().AsTime()) >= stableAfter, slices.Contains(warnings, ready.GetMessage()):
+		case ready.GetHolds() && (ready.GetSince() == nil || time.Since(lastUnready) >= stableAfter):
+			return r, nil
+		case slices.Contains(warnings, ready.GetMessage()):
 			return r, nil
 		case failed.GetHolds():
 			return r, fmt.Errorf("it has failed: %s", failed.GetMessage())

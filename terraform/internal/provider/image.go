@@ -25,7 +25,8 @@ func imageSource(k *argonv1.Kind) attribute.List {
 		return &attribute.Attribute{Name: name, Description: description, Field: f, CreateOnly: true}
 	}
 	return attribute.List{
-		field("url", "What a server downloads: a URL, a cloud image such as `debian:13`, or a container image such as `oci://nginx:1.27`."),
+		field("url", "What a server downloads: a URL, a cloud image such as `debian:13`, or a container image such as `oci://nginx:1.27`. "+
+			"The state stores it, with any password that it contains."),
 		field("format", "`app` for a container image, or `root-disk` for a system container. The formats of disks are detected."),
 		field("sha256", "The checksum of the download, in hexadecimal digits. A URL with `http` requires it."),
 	}

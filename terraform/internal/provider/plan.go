@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"reflect"
+	"slices"
 
 	"connectrpc.com/connect"
 	"github.com/hashicorp/terraform-plugin-framework/path"
@@ -22,7 +23,9 @@ func (m managed) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 	m.setProject(key, prior, config)
 	m.run(ctx, "plan", key, &res.Diagnostics, func(ctx context.Context, o operation) (err error) {
 		p := planning{o, attribute.Planner{Codec: o.Codec, Imported: imported != nil}, config, prior}
-		res.RequiresReplace = p.replacements()
+		if res.RequiresReplace, err = p.replacements(ctx); err != nil {
+			return err
+		}
 		var plan attribute.Object
 		switch destroys := config == nil || len(res.RequiresReplace) > 0; {
 		case destroys && prior[keyProtection] == true:
@@ -51,15 +54,46 @@ type planning struct {
 	config, prior attribute.Object
 }
 
-func (p planning) replacements() path.Paths {
+func (p planning) replacements(ctx context.Context) (paths path.Paths, _ error) {
 	if p.config == nil || p.prior == nil {
-		return nil
+		return nil, nil
 	}
-	paths := p.planner.Replacements(p.inputs(), attribute.Versions{Config: p.config, Prior: p.prior}, path.Empty())
 	if project := p.config[keyProject]; project != nil && project != p.prior[keyProject] {
-		paths = append(paths, path.Root(keyProject))
+		return path.Paths{path.Root(keyProject)}, nil
 	}
-	return paths
+	for _, a := range p.inputs() {
+		changed := p.planner.Replacements(attribute.List{a}, attribute.Versions{Config: p.config, Prior: p.prior}, path.Empty())
+		if len(changed) == 0 {
+			continue
+		}
+		if spared, err := p.spares(ctx, a); err != nil {
+			return nil, err
+		} else if !spared {
+			paths = append(paths, changed...)
+		}
+	}
+	return paths, nil
+}
+
+// spares reports whether the change of an attribute needs no replacement after all. Either the resource has the new value
+// already, or it holds data and the change may be the rename of a resource to which it refers.
+func (p planning) spares(ctx context.Context, a *attribute.Attribute) (bool, error) {
+	config, target := p.config[a.Name], schema.Kind(schema.RefersTo(a.Field).GetKind())
+	if a.Immutable && slices.Contains(p.spec, a) && a.Children == nil {
+		if now, err := p.current(ctx, p.prior); err != nil || now != nil && p.Satisfies(a, schema.Spec(now).ProtoReflect(), config) {
+			return true, err
+		}
+	}
+	names := []string{text(p.prior, a.Name), text(p.config, a.Name)}
+	if !p.GetDocuments().GetHoldsData() || !target.GetRenamable() || slices.Contains(names, "") {
+		return false, nil
+	}
+	for _, name := range names {
+		if r, err := p.get(ctx, target.GetName(), p.NameOf(target.GetName(), name)); r == nil {
+			return true, err
+		}
+	}
+	return false, nil
 }
 
 // plan returns the planned state. See attribute.Versions for the arguments.
@@ -72,10 +106,14 @@ func (p planning) plan(now, next attribute.Value) attribute.Object {
 	p.setProject(plan, p.config, p.prior)
 	carry(plan, p.config, keySecretsVersion, keyTimeouts)
 	carry(plan, p.prior, keyID, p.status.Name)
-	if !reflect.DeepEqual(plan, p.prior) {
-		plan[p.status.Name] = attribute.Unknown{}
+	if reflect.DeepEqual(plan, p.prior) {
+		return plan
 	}
-	if p.prior == nil {
+	if !p.planner.ExactReferences { // Terraform will plan this change again, perhaps after a rename.
+		p.planner.ExactReferences = true
+		return p.plan(now, next)
+	}
+	if plan[p.status.Name] = (attribute.Unknown{}); p.prior == nil {
 		plan[keyID] = attribute.Unknown{}
 	}
 	return plan

@@ -3,6 +3,7 @@ package provider
 import (
 	"context"
 	"errors"
+	"reflect"
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-framework-timeouts/resource/timeouts"
@@ -58,28 +59,27 @@ func (m managed) Read(ctx context.Context, req resource.ReadRequest, res *resour
 		}
 		state := o.merged(r, func(l attribute.List, m protoreflect.Message) attribute.Object { return o.Refresh(l, prior, m) })
 		carry(state, prior, keyProject, keySecretsVersion, keyTimeouts)
-		o.hideAdditions(ctx, state, prior, r)
+		o.hideAdjustments(ctx, state, prior, r)
 		res.State.Raw = attribute.ToTerraform(req.State.Raw.Type(), state)
 		return nil
 	})
 }
 
-// hideAdditions keeps the prior value of each list that the cluster itself extends, as it adds the volumes of an app's image.
-// A plan cannot keep a list that is longer than the configured one.
-func (o operation) hideAdditions(ctx context.Context, state, prior attribute.Object, now schema.Object) {
+// hideAdjustments keeps each prior value that would lead to the present one if it were applied again. For example, the cluster
+// adds the volumes of an app's image, keeps the order of ports, and treats the size of a machine's disk as a minimum.
+func (o operation) hideAdjustments(ctx context.Context, state, prior attribute.Object, now schema.Object) {
 	for _, a := range o.spec {
-		was, _ := prior[a.Name].([]attribute.Value)
-		if is, _ := state[a.Name].([]attribute.Value); was == nil || len(is) <= len(was) {
+		if prior[a.Name] == nil || reflect.DeepEqual(prior[a.Name], state[a.Name]) {
 			continue
 		}
 		r := schema.Fill(o.empty(), now.GetMeta(), schema.Spec(o.empty()))
-		if o.Decode(attribute.List{a}, prior, schema.Spec(r).ProtoReflect()) != nil {
+		paths, err := o.Update(attribute.List{a}, prior, schema.Spec(now).ProtoReflect(), schema.Spec(r).ProtoReflect(), false)
+		if err != nil || len(paths) == 0 {
 			continue
 		}
-		mask := &fieldmaskpb.FieldMask{Paths: []string{a.Path}}
-		res, err := o.Resources.UpdateResource(ctx, &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: mask, ValidateOnly: true})
-		if err == nil && schema.EqualAt(now, schema.Unwrap(res.GetResource()), a.Path) {
-			state[a.Name] = was
+		req := &argonv1.UpdateResourceRequest{Resource: schema.Wrap(r), UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}, ValidateOnly: true}
+		if res, err := o.Resources.UpdateResource(ctx, req); err == nil && schema.EqualAt(now, schema.Unwrap(res.GetResource()), a.Path) {
+			state[a.Name] = prior[a.Name]
 		}
 	}
 }
@@ -138,7 +138,9 @@ func (m managed) Create(ctx context.Context, req resource.CreateRequest, res *re
 func (m managed) Update(ctx context.Context, req resource.UpdateRequest, res *resource.UpdateResponse) {
 	config, plan, prior := objectOf(req.Config.Raw), objectOf(req.Plan.Raw), objectOf(req.State.Raw)
 	m.run(ctx, "update", plan, &res.Diagnostics, func(ctx context.Context, o operation) error {
-		r, err := o.update(ctx, config, prior)
+		// The plan obeys ignore_changes, and the configuration does not. An unknown value is an omitted one.
+		known, _ := attribute.Resolve(plan, nil).(attribute.Object)
+		r, err := o.update(ctx, o.spec.WithSecrets(known, config), prior)
 		if r != nil {
 			res.State.Raw = attribute.ToTerraform(req.Plan.Raw.Type(), attribute.Resolve(plan, o.merged(r, attribute.Encode)))
 		}
