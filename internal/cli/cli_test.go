@@ -117,7 +117,7 @@ func TestEveryCommandIsDocumented(t *testing.T) {
 // human-readable line, or data that is not a record.
 func TestRecordsHaveFormats(t *testing.T) {
 	without := strings.Fields(`server server-install server-uninstall client-create client-renew
-		machine-console machine-exec machine-vnc machine-screenshot machine-export machine-rm
+		machine-console machine-exec machine-inventory machine-vnc machine-screenshot machine-export machine-rm
 		cluster-backup cluster-restore cluster-recover cluster-rejoin cluster-rotate-ca
 		volume-connect volume-export volume-rm image-rm network-rm floating-ip-rm firewall-rm checkpoint-rm snapshot-rm snapshot-rollback server-rm token-rm client-rm
 		app-rm app-exec app-attach cp file-tool bus-rm bus-run share-rm share-serve share-hold share-archive store-rm secret-rm secret-rotate-key apply diff delete edit explain wait upgrade-finish compose-helper tunnel proxy tpm shim xen-shim xen-cleanup setup demo dev-up dev-down dev-start dev-kill dev-pause dev-resume dev-cut dev-heal
