@@ -132,7 +132,7 @@ func TestNASFailover(t *testing.T) {
 		return nil
 	}))
 	powerOff := map[string]func(){}
-	for i, name := range []string{"a", "b", "c"} {
+	for i, name := range []string{"debian1", "debian2", "debian3"} {
 		host := harness.DebianHost{Index: i, Programs: []string{"runc"}, Modules: shareHostModules}
 		powerOff[name] = host.Join(c.Cluster, name, "--roles", "compute")
 	}

@@ -252,7 +252,7 @@ func TestTerraformExamples(t *testing.T) {
 	undo = f.edit("machine", "cpus ", "labels = { a = \"b\" }\nlifecycle { ignore_changes = [priority] }\ncpus ")
 	f.prints("machine set db --priority high", "")
 	f.applies("a change beside an ignored one", "update argon_machine.db")
-	f.prints("machine show db", "high")
+	f.prints("machine show db -o json", "PRIORITY_HIGH")
 	undo()
 	const ssh, www = "{ cluster_port = 2222, guest_port = 22 }", "{ cluster_port = 8080, guest_port = 80 }"
 	f.edit("machine", "cpus ", "ports = ["+ssh+", "+www+"]\ncpus ")
