@@ -73,15 +73,43 @@ func TestInterruptedUpdateStaysAvailable(t *testing.T) {
 				if step == interruptAt {
 					r.Apps.Put("g", updated(r.Apps.Get("g"), second))
 				}
-				serving := slices.DeleteFunc(slices.Collect(r.InstancesOf("g")), func(m *catalogv1.Machine) bool { return !appplan.Serving(m) })
-				r.advance(100 * time.Millisecond)
-				stopped := func(m *catalogv1.Machine) bool { return !record.ToRunHere(r.Machines.Get(m.GetMeta().GetId())) }
-				if len(serving) == 0 || slices.ContainsFunc(serving, stopped) {
+				if !r.advanceWithoutFailures() {
 					t.Fatalf("%s update at step %d: connections fail at step %d: %v", second, interruptAt, step, r.instances())
 				}
 			}
 			r.expect("web-1@a")
 		}
+	}
+}
+
+// advanceWithoutFailures reports whether some instance accepts connections, and none stops in the next step while it does.
+func (r *appCluster) advanceWithoutFailures() bool {
+	serving := slices.DeleteFunc(slices.Collect(r.InstancesOf("g")), func(m *catalogv1.Machine) bool { return !appplan.Serving(m) })
+	r.advance(100 * time.Millisecond)
+	stopped := func(m *catalogv1.Machine) bool { return !record.ToRunHere(r.Machines.Get(m.GetMeta().GetId())) }
+	return len(serving) > 0 && !slices.ContainsFunc(serving, stopped)
+}
+
+func TestDrainWithdrawsInstancesFirst(t *testing.T) {
+	for _, together := range []bool{false, true} {
+		app := webApp()
+		app.Spec.Instances, app.Spec.Template.Networks = new(uint32(2)), []*argonv1.NetworkInterface{{NetworkId: "n"}}
+		r := newAppCluster(t, app, "a", "b")
+		r.Networks.Put("n", overlay("n"))
+		for s := range r.Servers.Values() {
+			s.Capabilities = append(s.Capabilities, record.CapNetworks)
+		}
+		if together {
+			r.Servers.Get("b").Drain = &argonv1.Drain{}
+		}
+		r.settle()
+		r.Servers.Get("a").Drain, r.Servers.Get("b").Drain = &argonv1.Drain{}, nil
+		for step := range 600 {
+			if !r.advanceWithoutFailures() {
+				t.Fatalf("together = %v: connections fail at step %d: %v", together, step, r.instances())
+			}
+		}
+		r.expect("web-1@b", "web-2@b")
 	}
 }
 

@@ -112,6 +112,8 @@ func TestComposeKeepsData(t *testing.T) {
 	c.locally("rm -r data/*")
 	c.prints("apply -f .", "nothing to change")
 	c.write("data/stale.conf", "text")
+	c.prints("apply -f .", "nothing to change") // The owner of the directory shows that it holds data.
+	c.locally("chown 0 data")
 	c.refuses("apply -f .", "would replace newer ones")
 	c.write("compose.yaml", "{name: shop, services: {db: {image: saved, deploy: {update_config: {order: start-first}}}}}")
 	c.refuses("apply -f .", "cannot use the update order start-first")
