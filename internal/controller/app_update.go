@@ -76,7 +76,7 @@ func (p *Planner) instanceFailure(app *catalogv1.App, m *catalogv1.Machine) stri
 	if image := s.GetPreparedImage(); appplan.AwaitsImage(m) && image.GetImageId() == c.GetNextImageId() {
 		return fmt.Sprintf("prepare the image for instance %d: %s", c.GetNumber(), image.GetError())
 	}
-	if ended, succeeded := appplan.HasEnded(m); ended && !succeeded && c.GetRevision() == app.GetRevision() {
+	if appplan.Ending(app, m) == appplan.TaskFailed {
 		return fmt.Sprintf("instance %d did not become healthy: %s", c.GetNumber(), c.GetResult().GetDescription())
 	}
 	// The instance may have restarted before the controller saw the failed state.

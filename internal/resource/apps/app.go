@@ -138,7 +138,7 @@ func (s Service) StartApp(ctx context.Context, req *argonv1.StartAppRequest) (*a
 // hasEndedInstance reports whether an app's restart policy keeps one of its instances stopped.
 func hasEndedInstance(st *catalog.State, app *catalogv1.App) bool {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		if ended, _ := appplan.HasEnded(m); ended && m.GetInstanceOf().GetRevision() == app.GetRevision() {
+		if appplan.Ending(app, m) != appplan.TaskRunning {
 			return true
 		}
 	}

@@ -73,15 +73,10 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 
 // outcome returns the state of a task. An instance that its restart policy keeps stopped counts as a task that has ended.
 func outcome(app *catalogv1.App, m *catalogv1.Machine) appplan.TaskPhase {
-	switch ended, succeeded := appplan.HasEnded(m); {
-	case app.GetSpec().GetJob() != nil:
+	if app.GetSpec().GetJob() != nil {
 		return appplan.TaskState(app, m)
-	case !ended || m.GetInstanceOf().GetRevision() != app.GetRevision():
-		return appplan.TaskRunning
-	case succeeded:
-		return appplan.TaskDone
 	}
-	return appplan.TaskFailed
+	return appplan.Ending(app, m)
 }
 
 // crashLoop describes an instance that has crashed repeatedly and reports no current failure, or returns "".

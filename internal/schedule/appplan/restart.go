@@ -31,11 +31,22 @@ func HasEnded(m *catalogv1.Machine) (ended, succeeded bool) {
 	return ended, ended && of.GetResult().GetCode() == 0
 }
 
+// Ending returns TaskDone or TaskFailed for an instance at its app's revision that the restart policy keeps stopped. It
+// returns TaskRunning for any other instance.
+func Ending(app *catalogv1.App, m *catalogv1.Machine) TaskPhase {
+	switch ended, succeeded := HasEnded(m); {
+	case !ended || m.GetInstanceOf().GetRevision() != app.GetRevision():
+		return TaskRunning
+	case succeeded:
+		return TaskDone
+	}
+	return TaskFailed
+}
+
 // Exited describes an instance of an app that has failed and is not restarted, or returns "".
 func Exited(st *catalog.State, app *catalogv1.App) string {
 	for m := range st.InstancesOf(app.GetMeta().GetId()) {
-		of := m.GetInstanceOf()
-		if ended, succeeded := HasEnded(m); ended && !succeeded && of.GetRevision() == app.GetRevision() {
+		if of := m.GetInstanceOf(); Ending(app, m) == TaskFailed {
 			return fmt.Sprintf("instance %d has exited (%s), and its restart policy keeps it stopped until the app is started again",
 				of.GetNumber(), of.GetResult().GetDescription())
 		}
