@@ -314,8 +314,8 @@ func (p *Planner) syncInstance(app *catalogv1.App, m *catalogv1.Machine) *catalo
 		next.InstanceOf.NextImageId, why = image, cmp.Or(why, "has a different image to prepare")
 	}
 	c := next.GetInstanceOf()
-	stays := c.GetRevision() == app.GetRevision() && record.Healthy(m) && !p.mustLeave(m)
-	if c.GetWithdrawn() != nil && (stays || !p.othersServe(m)) {
+	current := c.GetRevision() == app.GetRevision() && record.Healthy(m)
+	if c.GetWithdrawn() != nil && (current && !p.willLeave(m) || !p.othersServe(m)) {
 		c.Withdrawn, why = nil, cmp.Or(why, "returns to load balancing")
 	}
 	if why == "" {

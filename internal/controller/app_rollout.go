@@ -161,16 +161,34 @@ func (p *Planner) nextImage(app *catalogv1.App, m *catalogv1.Machine) string {
 // drainConnections withdraws an instance from load balancing, and reports whether the instance may
 // stop now. There is no delay if no other instance could take its connections.
 func (p *Planner) drainConnections(m *catalogv1.Machine) bool {
-	if !record.Healthy(m) || !record.ToRun(m) || !record.InNetwork(m) || !p.othersServe(m) {
+	since := m.GetInstanceOf().GetWithdrawn()
+	switch {
+	case !record.Healthy(m) || !record.ToRun(m) || !record.InNetwork(m):
 		return true
-	}
-	if since := m.GetInstanceOf().GetWithdrawn(); since != nil {
+	case !p.othersServe(m):
+		return since != nil || !p.anotherIsLeaving(m)
+	case since != nil:
 		return p.due(since, appplan.DrainTime)
 	}
 	next := proto.CloneOf(m)
 	next.InstanceOf.Withdrawn = timestamppb.New(p.now)
 	p.putMachine(m, next, "is withdrawn from load balancing")
 	return false
+}
+
+// anotherIsLeaving reports whether a healthy instance of the same app is withdrawn for its move.
+func (p *Planner) anotherIsLeaving(m *catalogv1.Machine) bool {
+	for other := range p.st.InstancesOf(m.GetInstanceOf().GetAppId()) {
+		if other.GetInstanceOf().GetWithdrawn() != nil && record.Healthy(other) && p.willLeave(other) {
+			return true
+		}
+	}
+	return false
+}
+
+// willLeave reports whether an instance must leave its server, and fits on another.
+func (p *Planner) willLeave(m *catalogv1.Machine) bool {
+	return p.mustLeave(m) && p.unplaceableReason(m) == ""
 }
 
 // othersServe reports whether another instance of the same app accepts new connections.

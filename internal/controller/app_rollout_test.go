@@ -90,15 +90,21 @@ func (r *appCluster) advanceWithoutFailures() bool {
 	return len(serving) > 0 && !slices.ContainsFunc(serving, stopped)
 }
 
+// newBalancedCluster returns the servers a and b, with an app whose two instances are in a network.
+func newBalancedCluster(t *testing.T) *appCluster {
+	app := webApp()
+	app.Spec.Instances, app.Spec.Template.Networks = new(uint32(2)), []*argonv1.NetworkInterface{{NetworkId: "n"}}
+	r := newAppCluster(t, app, "a", "b")
+	r.Networks.Put("n", overlay("n"))
+	for s := range r.Servers.Values() {
+		s.Capabilities = append(s.Capabilities, record.CapNetworks)
+	}
+	return r
+}
+
 func TestDrainWithdrawsInstancesFirst(t *testing.T) {
 	for _, together := range []bool{false, true} {
-		app := webApp()
-		app.Spec.Instances, app.Spec.Template.Networks = new(uint32(2)), []*argonv1.NetworkInterface{{NetworkId: "n"}}
-		r := newAppCluster(t, app, "a", "b")
-		r.Networks.Put("n", overlay("n"))
-		for s := range r.Servers.Values() {
-			s.Capabilities = append(s.Capabilities, record.CapNetworks)
-		}
+		r := newBalancedCluster(t)
 		if together {
 			r.Servers.Get("b").Drain = &argonv1.Drain{}
 		}
@@ -110,6 +116,23 @@ func TestDrainWithdrawsInstancesFirst(t *testing.T) {
 			}
 		}
 		r.expect("web-1@b", "web-2@b")
+	}
+}
+
+func TestInstanceThatCannotLeaveServesAgain(t *testing.T) {
+	r := newBalancedCluster(t)
+	r.settle()
+	isWithdrawn := func() bool { return catalog.Named(&r.Machines, "web-1").GetInstanceOf().GetWithdrawn() != nil }
+	r.Servers.Get("a").Drain = &argonv1.Drain{}
+	if r.advanceWithoutFailures(); !isWithdrawn() {
+		t.Fatalf("the drain has not withdrawn web-1: %v", r.instances())
+	}
+	r.Servers.Get("b").Drain = &argonv1.Drain{}
+	for range 600 {
+		r.advanceWithoutFailures()
+	}
+	if r.expect("web-1@a", "web-2@b"); isWithdrawn() {
+		t.Error("web-1 stays out of load balancing, although it cannot move")
 	}
 }
 

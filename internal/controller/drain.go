@@ -74,22 +74,12 @@ func (p *Planner) beginMove(m *catalogv1.Machine) {
 		p.reportCannotMove(m, why)
 		return
 	}
-	if app != nil && (p.otherLeavesFirst(m) || !p.drainConnections(m)) {
+	if app != nil && !p.drainConnections(m) {
 		return
 	}
 	workload.RequestMove(next.Assignment, p.now)
 	message += fmt.Sprintf(": restarting it on another server because %v", err)
 	p.putMachine(m, next, message, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-moving", message))
-}
-
-// otherLeavesFirst reports whether an instance is the only one that serves, because another is withdrawn for its move.
-func (p *Planner) otherLeavesFirst(m *catalogv1.Machine) bool {
-	for other := range p.st.InstancesOf(m.GetInstanceOf().GetAppId()) {
-		if other.GetInstanceOf().GetWithdrawn() != nil && record.Healthy(other) && p.mustLeave(other) {
-			return m.GetInstanceOf().GetWithdrawn() == nil && !p.othersServe(m)
-		}
-	}
-	return false
 }
 
 // migrationTarget chooses the target server for a live migration. If the machine cannot be
