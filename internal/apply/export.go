@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/argon-cluster/argon/internal/host/bytesize"
+
 	"go.yaml.in/yaml/v2"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -175,10 +177,8 @@ func encodeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
 	case protoreflect.BytesKind:
 		return string(v.Bytes())
 	case protoreflect.Uint64Kind:
-		for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
-			if size := uint64(1) << (40 - 10*i); strings.Contains(string(f.Name()), "bytes") && v.Uint()%size == 0 {
-				return fmt.Sprint(v.Uint()/size, unit)
-			}
+		if size := bytesize.Format(v.Uint()); strings.Contains(string(f.Name()), "bytes") && bytesize.Unitless(size) == "" {
+			return size
 		}
 	}
 	return v.Interface()

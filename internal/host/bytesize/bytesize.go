@@ -1,5 +1,5 @@
-// Package bytesize parses sizes such as 512M and 10GiB, for command-line flags and for YAML
-// documents. Formatting for display belongs to the CLI.
+// Package bytesize parses and formats exact sizes such as 512M and 10GiB, for command-line flags and for
+// documents. Rounding for display belongs to the CLI.
 package bytesize
 
 import (
@@ -35,6 +35,16 @@ func Parse(text string) (uint64, error) {
 		return 0, fmt.Errorf("%q: not a whole number of bytes below 8 EiB", text)
 	}
 	return value.Num().Uint64(), nil
+}
+
+// Format returns a size with the largest binary unit that divides it, or without a unit if there is none.
+func Format(size uint64) string {
+	for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
+		if factor := uint64(1) << (40 - 10*i); size > 0 && size%factor == 0 {
+			return fmt.Sprint(size/factor, unit)
+		}
+	}
+	return fmt.Sprint(size)
 }
 
 // Unitless returns the number in text if it has no unit, and "" otherwise.

@@ -1,11 +1,13 @@
-// Package capability repeats failed probes for features of the host. The probes themselves belong to the
-// packages that use the features.
+// Package capability repeats failed probes for features of the host. A probe that only one package needs belongs to
+// that package.
 package capability
 
 import (
 	"context"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -47,4 +49,11 @@ func Cache(probe func() bool) func() bool {
 		}
 		return found
 	}
+}
+
+// SysResource reports whether this process has CAP_SYS_RESOURCE, which root may lack in a sandbox.
+func SysResource() bool {
+	var sets [2]unix.CapUserData
+	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
 }

@@ -166,7 +166,7 @@ func encode(a *Attribute, v protoreflect.Value) Value {
 func encodeOne(a *Attribute, f protoreflect.FieldDescriptor, v protoreflect.Value) Value {
 	switch {
 	case a.isSize():
-		return formatSize(v.Uint())
+		return bytesize.Format(v.Uint())
 	case f.Enum() != nil:
 		if value := f.Enum().Values().ByNumber(v.Enum()); value != nil && schema.EnumWord(value) != unspecified {
 			return schema.EnumWord(value)
@@ -186,13 +186,4 @@ func encodeOne(a *Attribute, f protoreflect.FieldDescriptor, v protoreflect.Valu
 		return m.AsTime().Format(time.RFC3339)
 	}
 	return Encode(a.Children, v.Message())
-}
-
-func formatSize(size uint64) string {
-	for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
-		if factor := uint64(1) << (40 - 10*i); size > 0 && size%factor == 0 {
-			return fmt.Sprint(size/factor, unit)
-		}
-	}
-	return fmt.Sprint(size)
 }

@@ -21,6 +21,8 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/disk"
@@ -390,7 +392,7 @@ func TestGrown(t *testing.T) {
 	before, _ := capacity()
 	v.device.Grow(2 * size)
 	after, logged := capacity()
-	if mayGrow(t) && after < before*3/2 || !mayGrow(t) && !strings.Contains(logged, "failed to grow") {
+	if capability.SysResource() && after < before*3/2 || !capability.SysResource() && !strings.Contains(logged, "failed to grow") {
 		t.Errorf("capacity went from %d to %d bytes; log: %s", before, after, logged)
 	}
 }
@@ -417,7 +419,7 @@ func TestGrowsInUse(t *testing.T) {
 	}
 	v.device.Grow(2 * size)
 	err = d.Grow(2 * size)
-	if after := capacity(); mayGrow(t) && (err != nil || after < before*3/2) || !mayGrow(t) && err == nil {
+	if after := capacity(); capability.SysResource() && (err != nil || after < before*3/2) || !capability.SysResource() && err == nil {
 		t.Errorf("capacity went from %d to %d bytes, err = %v", before, after, err)
 	}
 }
@@ -439,15 +441,6 @@ func TestGrowReportsFailure(t *testing.T) {
 	if err := d.Grow(2 * size); err == nil || !strings.Contains(err.Error(), "grow the ext4 file system") {
 		t.Errorf("Grow = %v, want the failure of resize2fs", err)
 	}
-}
-
-// mayGrow reports whether this host allows online file system resizing.
-func mayGrow(t *testing.T) bool {
-	may, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return may != 0
 }
 
 // A volume can be formatted with XFS, and keeps its files across remounts.

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"os/exec"
 
-	"golang.org/x/sys/unix"
+	"github.com/argon-cluster/argon/internal/host/capability"
 )
 
 // ext4Options are the options with which ext4 is mounted. An ext4 superblock can store default
@@ -71,7 +71,7 @@ func (d *Disk) checkExt4() error {
 // mustGrowOffline reports whether a file system should be grown before it is mounted. Growing a mounted ext4 needs
 // CAP_SYS_RESOURCE, which some servers lack. Growing it offline is not crash-safe, so it must be a fresh clone of an image.
 func (d *Disk) mustGrowOffline() bool {
-	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has == 1 || d.kind.name != ext4.name {
+	if capability.SysResource() || d.kind.name != ext4.name {
 		return false
 	}
 	s, err := d.readExt4Superblock()

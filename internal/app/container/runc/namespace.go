@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"syscall"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/nsenter"
@@ -24,7 +26,7 @@ func (u Users) NewNetworkNamespace() (*os.File, error) {
 // namespaces to that user. If it is root, one container can exhaust them for the host and for all other containers. Without
 // CAP_SYS_RESOURCE it has to be root nevertheless, because runc could not set the container's limits.
 func (u Users) owner() uint32 {
-	if hasSysResource() {
+	if capability.SysResource() {
 		return u.First
 	}
 	return 0

@@ -4,6 +4,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -17,7 +19,7 @@ func TestUserNamespaceOwner(t *testing.T) {
 	}
 	defer ns.Close()
 	var want uint32
-	if hasSysResource() {
+	if capability.SysResource() {
 		want = firstUser
 	}
 	if owner, err := unix.IoctlGetUint32(int(ns.Fd()), unix.NS_GET_OWNER_UID); err != nil || owner != want {

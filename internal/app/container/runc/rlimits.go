@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
+
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
@@ -64,17 +66,10 @@ func ceiling(name string) (uint64, error) {
 		return 0, err
 	}
 	// The number of open files can never be unlimited.
-	if hasSysResource() && resource != unix.RLIMIT_NOFILE {
+	if capability.SysResource() && resource != unix.RLIMIT_NOFILE {
 		return runopts.Unlimited, nil
 	}
 	var own unix.Rlimit
 	err = unix.Getrlimit(resource, &own)
 	return own.Max, err
-}
-
-// hasSysResource reports whether this process has CAP_SYS_RESOURCE, which root may lack in a sandbox.
-func hasSysResource() bool {
-	var sets [2]unix.CapUserData
-	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
-	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
 }
