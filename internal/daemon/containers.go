@@ -5,6 +5,10 @@ import (
 	"errors"
 	"fmt"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/network/dhcp"
+
 	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/machine"
@@ -46,7 +50,9 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 	}
 	return containerdriver.New(containerdriver.Options{
 		Runner: s.runner, Engine: engine, Dir: s.paths.machine, ServerMounts: m.mounts, Log: s.Log,
-		OpenHostNetwork: s.openHostNetwork,
+		OpenHostNetwork: func(guestID string, pid int) error {
+			return s.openHostNetwork(m.view.State().Machines.Get(machine.MachineOf(guestID)), pid)
+		},
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
 			return m.appImages.Unpacked(ctx, m.images, id)
 		},
@@ -71,13 +77,19 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 }
 
 // openHostNetwork implements containerdriver.Options.OpenHostNetwork.
-func (s *server) openHostNetwork(pid int) error {
+func (s *server) openHostNetwork(instance *catalogv1.Machine, pid int) error {
 	if s.NoOutboundReason != "" { // The shim may then be in the daemon's own cgroup.
 		return errors.New("use the host network: " + s.NoOutboundReason)
 	}
+	// A tenant could take these ports while their owners restart. It would then read the DNS queries of other projects,
+	// or obtain certificates for their hosts.
+	reserved := loopback.Ports{TCP: []uint16{loopback.DNSPort, record.HTTPPort, record.HTTPSPort}, UDP: []uint16{loopback.DNSPort, dhcp.Port, dhcp.Port6}}
+	if instance != nil && record.MayPoseAsHost(instance) {
+		reserved = loopback.Ports{}
+	}
 	dir, err := cgroup.DirOf(pid)
 	if err == nil {
-		err = loopback.Exempt(dir, s.clusterPorts(cephnode.PortsBlocked(s.paths.cephSockets()), nil), layout.MarkHostNetwork)
+		err = loopback.Exempt(dir, s.clusterPorts(cephnode.PortsBlocked(s.paths.cephSockets()), nil), reserved, layout.MarkHostNetwork)
 	}
 	if err != nil {
 		return fmt.Errorf("use the host network: %w", err)

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+
 	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 
@@ -65,4 +68,12 @@ func TestRouteNeedsTheGrantsOfItsApp(t *testing.T) {
 	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
 	route := resourceField("route", `"name": "a"`, `{"host": "a.example.com", "app": "site", "port": 22}`)
 	editor.fails("no longer allowed", "CreateResource", "{%s}", route)
+
+	stalled := editor.create("app", "stalled", `{"template": {"container": {"imageId": "app"}}}`)
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Name: "stalled-1", Project: "shop"}, InstanceOf: &argonv1.InstanceOf{AppId: stalled.get("id")},
+		Spec: &argonv1.MachineSpec{Container: &argonv1.Container{HostNetwork: true}},
+	}))
+	route = resourceField("route", `"name": "a"`, `{"host": "a.example.com", "app": "stalled", "port": 22}`)
+	editor.fails("an instance uses the host network", "CreateResource", "{%s}", route)
 }

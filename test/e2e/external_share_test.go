@@ -62,10 +62,16 @@ func TestHostNetwork(t *testing.T) {
 	get(true, "web", "http://127.0.0.1:8080", "served")
 	get(false, "web", "http://127.0.0.1:7440", "not permitted")
 	c.check(false, "not permitted", "app", "exec", "web", "--", "busybox", "httpd", "-f", "-p", "127.0.0.2:7440")
-	for _, wildcard := range []string{"0.0.0.0:53", "[::]:53"} {
+	for _, wildcard := range []string{"0.0.0.0:53", "[::]:53", "[::ffff:0.0.0.0]:53"} {
 		c.check(false, "not permitted", "app", "exec", "web", "--", "busybox", "httpd", "-f", "-p", wildcard)
 	}
 	c.check(true, "", "app", "exec", "web", "--", "busybox", "httpd", "-p", "127.0.0.2:53")
+	c.prints("project create shop --allow host-network", "")
+	c.prints("image import box root.tar --format app --project shop", "")
+	c.prints("app run tenant --project shop --image box --host-network -- busybox httpd -f -p 83", "")
+	for _, reserved := range []string{"80", "443", "127.0.0.3:53"} {
+		c.refuses("app exec tenant --project shop -- busybox httpd -f -p "+reserved, "not permitted")
+	}
 	app, err := client.Get[*argonv1.App](t.Context(), c.API(c.S(1)), "other")
 	must(t, err)
 	overlay := app.GetStatus().GetInstances()[0].GetSpec().GetNetworks()[0].GetAddresses()[0]

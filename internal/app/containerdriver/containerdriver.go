@@ -41,7 +41,7 @@ type Options struct {
 	// Shares adds the shares that a starting guest mounts to its spec.
 	Shares func(ctx context.Context, guestID string, to *container.Spec) error
 	// OpenHostNetwork lets the container of the shim with this PID use the server's loopback addresses and low ports.
-	OpenHostNetwork func(pid int) error
+	OpenHostNetwork func(guestID string, pid int) error
 	// ServerMounts holds the mounts that Service.ServerMount requests.
 	ServerMounts *hostmount.Table
 	Log          *slog.Logger
@@ -133,7 +133,7 @@ func (h *Hypervisor) start(
 			return err
 		}
 		if spec.HostNetwork {
-			return h.opts.OpenHostNetwork(pid)
+			return h.opts.OpenHostNetwork(spec.ID, pid)
 		}
 		for _, n := range nics {
 			err = errors.Join(err, attachNIC(pid, n))

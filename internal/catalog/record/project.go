@@ -71,10 +71,13 @@ type Workload interface {
 
 // OpensOnLoopback reports whether a workload's port is opened on the servers' loopback addresses, where
 // it can pose as a service of the host. A port that is not bound to one address is opened there only
-// for a workload that a cluster admin created in the default project.
+// if MayPoseAsHost allows it.
 func OpensOnLoopback(w Workload, p *argonv1.PublishedPort) bool {
 	if a := PortAddress(p); a.IsValid() && !a.IsUnspecified() {
 		return a.IsLoopback()
 	}
-	return w.GetMeta().GetProject() == "" && !w.GetRestricted()
+	return MayPoseAsHost(w)
 }
+
+// MayPoseAsHost reports whether a cluster admin has created a workload in the default project.
+func MayPoseAsHost(w Workload) bool { return w.GetMeta().GetProject() == "" && !w.GetRestricted() }

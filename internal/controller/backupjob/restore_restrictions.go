@@ -84,12 +84,20 @@ func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
 
 // stopIfSharingFiles stops a copy of an app that would write to the same external files as the original.
 func (p *plan) stopIfSharingFiles(app *catalogv1.App) {
+	if share := writtenExternalShare(app); share != "" && app.GetDesired() == desiredRunning && p.isCopy() {
+		p.notef("the app is stopped, because it would write to the original's files in external share %s", share)
+		app.Desired = desiredStopped
+	}
+}
+
+// writtenExternalShare returns the name of an external share that an app can write to, or "".
+func writtenExternalShare(app *catalogv1.App) string {
 	for _, m := range app.GetSpec().GetTemplate().GetShares() {
-		if m.GetExternal() != "" && !m.GetReadOnly() && app.GetDesired() == desiredRunning && p.isCopy() {
-			p.notef("the app is stopped, because it would write to the original's files in external share %s", m.GetExternal())
-			app.Desired = desiredStopped
+		if m.GetExternal() != "" && !m.GetReadOnly() {
+			return m.GetExternal()
 		}
 	}
+	return ""
 }
 
 // isNowReadOnly reports whether the volume of a saved mount is now read-only at that path, or at all its paths.

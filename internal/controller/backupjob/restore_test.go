@@ -133,12 +133,13 @@ func TestRestoreStartsAwaitedJob(t *testing.T) {
 	for spec, want := range map[string]argonv1.DesiredState{
 		`job {}`:                           desiredRunning,
 		`job {} volumes {name: "missing"}`: desiredStopped,
+		`job {} template {shares {external: "nas"}}`: desiredStopped,
 	} {
 		st, p, job := catalog.NewState(), planOver(nil), appWith(t, spec)
 		job.Meta, job.Desired = &argonv1.Meta{Id: "init", Name: "init", Revision: 1}, desiredStopped
 		st.Apps.Put("init", job)
 		web := appWith(t, `depends_on {app: "init" condition: DEPENDENCY_CONDITION_COMPLETED}`)
-		p.txn = &catalog.Txn{}
+		p.txn, p.to = &catalog.Txn{}, &argonv1.BackupSubject{Name: "copy"}
 		p.startAwaitedJobs(st, web)
 		after, _ := p.txn.Preview(st)
 		if got := after.Apps.Get("init").GetDesired(); got != want || len(p.notes) != 1 {

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/insomniacslk/dhcp/dhcpv6"
+
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"github.com/insomniacslk/dhcp/dhcpv4/server4"
 
@@ -25,13 +27,16 @@ import (
 // leaseTime is the duration of a DHCP lease.
 const leaseTime = 24 * time.Hour
 
+// Port and Port6 are the UDP ports of the DHCP servers (RFC 2131, section 4.1, and RFC 8415, section 7.2).
+const Port, Port6 = dhcpv4.ServerPort, dhcpv6.DefaultServerPort
+
 // Domain is the DNS suffix of all machine names, as in web.shop.argon.
 const Domain = "argon"
 
 // Start starts a DHCPv4 server on a network's bridge. It has the signature that package gateway
 // uses to start services.
 func Start(now func() layout.Network) (io.Closer, error) {
-	conn, err := server4.NewIPv4UDPConn(now().Bridge(), &net.UDPAddr{Port: dhcpv4.ServerPort})
+	conn, err := server4.NewIPv4UDPConn(now().Bridge(), &net.UDPAddr{Port: Port})
 	if err != nil {
 		return nil, err
 	}

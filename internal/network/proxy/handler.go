@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode"
 )
 
 // ChallengePath is the prefix of the paths of HTTP-01 challenges.
@@ -208,16 +209,24 @@ func rewrite(r *httputil.ProxyRequest) {
 }
 
 // claimsOrigin reports whether backends trust a header, in canonical form, to come from a proxy. CGI and PHP do not
-// distinguish an underscore or a dot from a hyphen, and CGI turns Proxy into HTTP_PROXY (CVE-2016-5385).
+// distinguish other punctuation from a hyphen, and CGI turns Proxy into HTTP_PROXY (CVE-2016-5385).
 func claimsOrigin(name string) bool {
-	if !strings.HasPrefix(name, "X") {
+	if !strings.HasPrefix(name, "X") && !strings.HasPrefix(name, "Client") && !strings.HasPrefix(name, "True") {
 		return name == "Proxy"
 	}
-	name = strings.ToLower(toHyphens.Replace(name))
-	return strings.HasPrefix(name, "x-forwarded-") || name == "x-real-ip" || name == "x-original-url" || name == "x-rewrite-url"
+	switch name = strings.Map(toHyphenOrLower, name); name {
+	case "x-real-ip", "x-original-url", "x-rewrite-url", "client-ip", "x-client-ip", "x-cluster-client-ip", "true-client-ip":
+		return true
+	}
+	return strings.HasPrefix(name, "x-forwarded-")
 }
 
-var toHyphens = strings.NewReplacer("_", "-", ".", "-")
+func toHyphenOrLower(r rune) rune {
+	if unicode.IsLetter(r) || unicode.IsDigit(r) {
+		return unicode.ToLower(r)
+	}
+	return '-'
+}
 
 // watchedBody aborts a request whose client stops sending the body.
 type watchedBody struct {

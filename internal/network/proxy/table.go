@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/netip"
+	"net/url"
 	"path"
 	"reflect"
 	"slices"
@@ -165,12 +166,26 @@ func (s *site) match(decoded string) (r *route, ambiguous bool) {
 	}
 	// Backends differ in which of these steps they take.
 	slashes := strings.ReplaceAll(literal, `\`, "/")
-	for _, form := range []string{literal, slashes, withoutParameters(literal), withoutParameters(slashes)} {
+	for _, form := range []string{literal, slashes, withoutParameters(literal), withoutParameters(slashes), lenient(slashes)} {
 		if isRelative(form) || s.longestPrefix(form) != r || s.longestPrefix(path.Clean("/"+form)) != r {
 			return nil, true
 		}
 	}
 	return r, false
+}
+
+// lenient returns a path as the most careless backend sees it. That backend decodes twice, stops at a NUL, compares in
+// upper case, and trims the spaces and dots after a name, as Windows does.
+func lenient(p string) string {
+	if again, err := url.PathUnescape(p); err == nil {
+		p = again
+	}
+	p, _, _ = strings.Cut(p, "\x00")
+	segments := strings.Split(strings.ToLower(strings.ToUpper(p)), "/")
+	for i, segment := range segments {
+		segments[i] = cmp.Or(strings.TrimRight(segment, " \t."), segment)
+	}
+	return strings.Join(segments, "/")
 }
 
 // isRelative reports whether a path has dot segments, or starts like a host name. There are too many ways to resolve

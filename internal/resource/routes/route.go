@@ -102,10 +102,7 @@ func plan(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error 
 		}
 	}
 	if app := st.Apps.Get(r.GetSpec().GetApp()); app != nil && !resource.IsClusterAdmin(ctx, st) {
-		if what := tenancy.Reserved(st, app); what != "" {
-			return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may route to %s", is, what)
-		}
-		if err := tenancy.CheckRequiredGrants(st, app); err != nil && !proto.Equal(old.GetSpec(), r.GetSpec()) {
+		if err := checkTenantTarget(st, app, !proto.Equal(old.GetSpec(), r.GetSpec())); err != nil {
 			return resource.Errorf(resource.ReasonNotAllowed, "%s: %w", is, err)
 		}
 	}
@@ -119,6 +116,25 @@ func plan(ctx context.Context, w standard.Write, old, r *catalogv1.Route) error 
 		}
 	}
 	return nil
+}
+
+// checkTenantTarget reports why a tenant may not route to an app. The instances count too, because a stalled update keeps
+// their former privileges.
+func checkTenantTarget(st *catalog.State, app *catalogv1.App, specChanges bool) error {
+	what, usesHost := tenancy.Reserved(st, app), false
+	for m := range st.InstancesOf(app.GetMeta().GetId()) {
+		what, usesHost = cmp.Or(what, tenancy.Reserved(st, m)), usesHost || m.GetSpec().GetContainer().GetHostNetwork()
+	}
+	project := st.ProjectByKey(app.GetMeta().GetProject())
+	switch {
+	case what != "":
+		return fmt.Errorf("only a cluster admin may route to %s", what)
+	case !specChanges:
+		return nil
+	case usesHost && !record.HasHostAccess(project, argonv1.HostAccess_HOST_ACCESS_HOST_NETWORK):
+		return errors.New("an instance uses the host network, which is no longer allowed in the project")
+	}
+	return tenancy.CheckRequiredGrants(st, app)
 }
 
 func checkTarget(st *catalog.State, s *argonv1.RouteSpec) error {

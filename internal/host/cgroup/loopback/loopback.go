@@ -21,9 +21,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
-// dnsPort stays open on 127.0.0.0/8 and ::1, because the host's resolver may listen there and QEMU
+// DNSPort stays open on 127.0.0.0/8 and ::1, because the host's resolver may listen there and QEMU
 // queries it on behalf of the guest.
-const dnsPort = 53
+const DNSPort = 53
 
 // Ports lists the ports that guests may not reach, on loopback or elsewhere.
 type Ports struct {
@@ -66,36 +66,40 @@ func Block(d cgroup.Dirs, ports Ports) error {
 // Exempt overrides Block for one v2 cgroup, whose container uses the host's network. Its processes may connect to
 // loopback addresses, and may bind privileged ports, which the capabilities of a user namespace do not allow. They can
 // neither connect to nor bind the given ports, on any host, and cannot bind the DNS port on all addresses, because the
-// gateways need it. Their sockets get a mark (SO_MARK) for the packet filter. Exempt requires Linux 5.12.
-func Exempt(dir string, ports Ports, mark int32) error {
+// gateways need it. They can connect to the reserved ports, but not bind them. Their sockets get a mark (SO_MARK) for the
+// packet filter. Exempt requires Linux 5.12.
+func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	group, err := os.Open(dir)
 	if err != nil {
 		return fmt.Errorf("open the container's cgroup: %w", err)
 	}
 	defer group.Close()
 	ports.StorageHosts = nil
-	filter := func(verdict int32) asm.Instructions {
+	filter := func(ports Ports, verdict int32) asm.Instructions {
 		return append(refusePorts(ports, nil),
 			asm.Mov.Imm(asm.R0, verdict).WithSymbol("address"), asm.Return(),
 			asm.Mov.Imm(asm.R0, refuse).WithSymbol("refuse"), asm.Return())
 	}
-	bind := filter(allowPrivileged)
+	unbindable := ports
+	unbindable.TCP, unbindable.UDP = slices.Concat(ports.TCP, reserved.TCP), slices.Concat(ports.UDP, reserved.UDP)
+	bind := filter(unbindable, allowPrivileged)
 	setMark := asm.Instructions{
 		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
 	}
 	return errors.Join(
 		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4, 4), bind...)),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, 16), bind...)),
-		attachFilters(group, filter(allow), filter(allow)))
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4), bind...)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), bind...)),
+		attachFilters(group, filter(ports, allow), filter(ports, allow)))
 }
 
-// refuseWildcardDNS returns a program fragment that rejects the DNS port if the address of size bytes at offset is zero.
-func refuseWildcardDNS(offset, size int16) asm.Instructions {
+// refuseWildcardDNS returns a program fragment that rejects the DNS port if the address has zeros in the words at
+// the offsets. The third word of an IPv6 address must not count, because ::ffff:0.0.0.0 is a wildcard too.
+func refuseWildcardDNS(offsets ...int16) asm.Instructions {
 	code := asm.Instructions{
-		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Half), asm.Xor.Imm(asm.R2, dnsPort),
+		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Half), asm.Xor.Imm(asm.R2, DNSPort),
 	}
-	for at := offset; at < offset+size; at += 4 {
+	for _, at := range offsets {
 		code = append(code, asm.LoadMem(asm.R3, asm.R1, at, asm.Word), asm.Or.Reg(asm.R2, asm.R3))
 	}
 	return append(code, asm.JEq.Imm(asm.R2, 0, "refuse"))
@@ -283,7 +287,7 @@ func checkPort() asm.Instructions {
 	return asm.Instructions{
 		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word).WithSymbol("port"),
 		asm.HostTo(asm.BE, asm.R2, asm.Half),
-		asm.JEq.Imm(asm.R2, dnsPort, "allow"),
+		asm.JEq.Imm(asm.R2, DNSPort, "allow"),
 		asm.Mov.Imm(asm.R0, refuse).WithSymbol("refuse"),
 		asm.Return(),
 		asm.Mov.Imm(asm.R0, allow).WithSymbol("allow"),
