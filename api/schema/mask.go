@@ -19,6 +19,7 @@ import (
 // The paths of the fields that clients can write.
 const (
 	SpecPath       = "spec"
+	NamePath       = "meta.name"
 	LabelsPath     = "meta.labels"
 	ProtectionPath = "meta.deletion_protection"
 )

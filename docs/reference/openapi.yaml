@@ -1921,6 +1921,7 @@ components:
           description: |-
             The SHA-256 of user_data and network_config in hex, if those two fields are stored under their
             own catalog key instead of in this record. The catalog sets this field.
+          readOnly: true
           type: string
         networkConfig:
           format: byte
@@ -1931,6 +1932,7 @@ components:
         revision:
           description: Incremented by each change, which makes cloud-init run again.
           format: uint32
+          readOnly: true
           type: integer
         sshKeys:
           items:
@@ -4227,6 +4229,10 @@ components:
           items:
             $ref: '#/components/schemas/Remedy'
           type: array
+        subjectId:
+          description: 'For a warning of the cluster''s status: the ID of the one
+            object that it is about, if any.'
+          type: string
         text:
           description: |-
             The warning or problem description to which the remedies apply. The same text appears in a

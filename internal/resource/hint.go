@@ -21,10 +21,10 @@ func Texts(hints []*argonv1.Hint) (texts []string) {
 	return texts
 }
 
-// Actionable returns the hints that include suggested actions (remedies). It skips nil hints.
+// Actionable returns the hints that add something to their text: remedies or a subject. It skips nil hints.
 func Actionable(hints ...*argonv1.Hint) (kept []*argonv1.Hint) {
 	for _, h := range hints {
-		if len(h.GetRemedies()) > 0 {
+		if len(h.GetRemedies()) > 0 || h.GetSubjectId() != "" {
 			kept = append(kept, h)
 		}
 	}

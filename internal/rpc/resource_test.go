@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/argon-cluster/argon/client"
+
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -410,6 +412,20 @@ func TestDryRunOnFullCatalog(t *testing.T) {
 	w.must(w.store.SetFull(t.Context(), true))
 	pool := resourceField("device-pool", `"name": "a"`, kindSamples["device-pool"].first)
 	w.root.fails("catalog is full", "CreateResource", `{%s, "validateOnly": true}`, pool)
+}
+
+func TestErrorsNameTheirField(t *testing.T) {
+	w := newFixture(t)
+	for field, pool := range map[string]*argonv1.DevicePool{
+		"meta.name":      {Meta: &argonv1.Meta{Name: "No Name"}},
+		"meta.labels":    {Meta: &argonv1.Meta{Name: "a", Labels: map[string]string{"=": ""}}},
+		"spec.pciIds[1]": {Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204", "x"}}},
+		"spec.projects":  {Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.DevicePoolSpec{PciIds: []string{"10de:2204"}, Projects: []string{"x"}}},
+	} {
+		if _, err := w.create(pool); client.DetailOf(err).GetField() != field {
+			t.Errorf("error %q names the field %q, want %q", err, client.DetailOf(err).GetField(), field)
+		}
+	}
 }
 
 func TestReferencesDecideDeletion(t *testing.T) {

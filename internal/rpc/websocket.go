@@ -3,10 +3,10 @@ package rpc
 import (
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 
 	"github.com/coder/websocket"
 
@@ -16,8 +16,8 @@ import (
 
 // Browsers cannot stream a request body, so they call bidirectional RPCs through a WebSocket at
 // webSocketPrefix plus the procedure. Binary messages carry the two bodies of a Connect streaming
-// call unchanged. The call then passes through the same handlers as any other, and so is
-// authenticated, authorized, audited, forwarded and revoked in the same way.
+// call unchanged, and a text message ends the request's body. The call passes through the same handlers as any
+// other, and so is authenticated, authorized, audited, forwarded and revoked in the same way.
 const (
 	webSocketPrefix   = "/ws"
 	webSocketProtocol = "argon.v1"
@@ -37,13 +37,21 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 		return // Accept has written the response, for example to a request from another origin.
 	}
 	conn := websocket.NetConn(r.Context(), socket, websocket.MessageBinary)
-	defer conn.Close()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	tunnel := &webSocketCall{Conn: conn, header: http.Header{}, cancel: cancel}
+	tunnel := &webSocketCall{Writer: conn, header: http.Header{}}
+	body, sink := io.Pipe()
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		defer cancel()
+		sink.CloseWithError(copyBody(ctx, sink, socket))
+	})
+	defer reader.Wait()
+	defer conn.Close()
+	defer body.Close()
 
 	call := r.Clone(ctx)
-	call.Method, call.URL, call.Body, call.ContentLength = http.MethodPost, &url.URL{Path: procedure}, io.NopCloser(tunnel), -1
+	call.Method, call.URL, call.Body, call.ContentLength = http.MethodPost, &url.URL{Path: procedure}, io.NopCloser(body), -1
 	call.ProtoMajor, call.ProtoMinor = 2, 0 // Connect requires HTTP/2 for full duplex.
 	call.Header = http.Header{
 		"Content-Type": {"application/connect+proto"}, "Cookie": r.Header["Cookie"],
@@ -58,21 +66,27 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 	api.ServeHTTP(tunnel, call)
 }
 
-// webSocketCall is both the request body and the http.ResponseWriter of a tunneled call.
-type webSocketCall struct {
-	net.Conn
-	header http.Header
-	cancel context.CancelFunc
+// copyBody copies the request's body from the socket, and returns once the socket has closed.
+func copyBody(ctx context.Context, body io.WriteCloser, socket *websocket.Conn) error {
+	for {
+		kind, message, err := socket.Reader(ctx)
+		if err != nil {
+			return context.Canceled
+		}
+		var to io.Writer = body
+		if kind == websocket.MessageText {
+			to, _ = io.Discard, body.Close() // Closing a pipe cannot fail.
+		}
+		if _, err := io.Copy(to, message); err != nil {
+			return context.Canceled
+		}
+	}
 }
 
-// Read cancels the call when the socket closes, because a WebSocket cannot be half closed.
-func (c *webSocketCall) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if err != nil {
-		c.cancel()
-		return n, context.Canceled
-	}
-	return n, nil
+// webSocketCall is the http.ResponseWriter of a tunneled call.
+type webSocketCall struct {
+	io.Writer
+	header http.Header
 }
 
 func (c *webSocketCall) Header() http.Header { return c.header }

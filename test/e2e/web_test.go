@@ -19,16 +19,26 @@ func TestWebSecurity(t *testing.T) {
 // TestWebScenario manages machines, apps and users in a browser, and then kills the server that
 // serves the page.
 func TestWebScenario(t *testing.T) {
+	runWithWorkloads(t, 3, "scenario")
+}
+
+// TestWebEdit checks that the console can reach every method and every field, and tests its forms.
+func TestWebEdit(t *testing.T) { runWithWorkloads(t, 1, "edit") }
+
+// TestWebActions runs the console's remaining actions once.
+func TestWebActions(t *testing.T) { runWithWorkloads(t, 3, "actions") }
+
+// runWithWorkloads is like runPlaywright, for tests that need a new cluster with networks, and files for images.
+func runWithWorkloads(t *testing.T, servers int, spec string) {
 	harness.NeedRoot(t)
 	busybox, err := exec.LookPath("busybox")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	root := filepath.Join(t.TempDir(), "root.tar")
 	run(t, "sh", "-ec", `cd "${1%/*}"; mkdir bin sbin; cp "$0" bin; ln -s busybox bin/sh; ln -s ../bin/busybox sbin/init
 		tar cf "$1" bin sbin`, busybox, root)
-	runPlaywright(harness.Up(t, devcluster.Options{Servers: 3, Netns: true}), "scenario", "ARGON_TEST_ROOT_ARCHIVE="+root,
-		"ARGON_TEST_IMAGE="+harness.TinyImage(t), "ARGON_TEST_BUSYBOX="+busybox)
+	runPlaywright(harness.Up(t, devcluster.Options{Servers: servers, Netns: true}), spec, "ARGON_TEST_ROOT_ARCHIVE="+root,
+		"ARGON_TEST_IMAGE="+harness.TinyImage(t), "ARGON_TEST_BUSYBOX="+busybox, "ARGON_TEST_TARGET="+t.TempDir(),
+		"ARGON_TEST_CLIENT_ADDRESS="+clientAddress)
 }
 
 // TestWebScale lists 10,000 machines and uploads more than 4 GiB in a browser.

@@ -77,7 +77,7 @@ var Long = []string{
 	// These tests use third-party clients.
 	"TestOpenAPIClient", "TestAnsibleInventory",
 	// These tests drive a browser for several minutes.
-	"TestWebScenario", "TestWebScale", "TestWebCompose", "TestWebBackups",
+	"TestWebScenario", "TestWebActions", "TestWebScale", "TestWebCompose", "TestWebBackups",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.
 	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn",
 	"TestEncryptionAtRest", "TestEncryptedOSD", "TestEncryptedStore",

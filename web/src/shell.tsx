@@ -4,17 +4,20 @@ import { rpc } from "@/api/rpc";
 import { can, hasRoles, logOut, userName } from "@/api/session";
 import { clusterStatus, connection, live, names, syncCount, watchCluster } from "@/api/store";
 import { preference, useAbortable } from "@/lib/hooks";
+import { type Case, kindOf, plural } from "@/lib/kind";
 import { currentPath, currentProject, href, navigate } from "@/lib/router";
 import { AccountPage } from "@/pages/access/account";
 import { AccessPage } from "@/pages/access/page";
 import { AppPage } from "@/pages/apps/detail";
 import { AppsPage } from "@/pages/apps/list";
 import { BackupsPage } from "@/pages/backups/page";
+import { standardKinds } from "@/pages/kinds";
 import { CreateMachinePage } from "@/pages/machines/create";
 import { MachinePage } from "@/pages/machines/detail";
 import { MachinesPage } from "@/pages/machines/list";
 import { NetworksPage } from "@/pages/networks/page";
-import { OverviewPage } from "@/pages/overview";
+import { OverviewPage } from "@/pages/overview/page";
+import { type Kind, ResourcePage } from "@/pages/resource";
 import { ServerPage } from "@/pages/servers/detail";
 import { ServersPage } from "@/pages/servers/list";
 import { SettingsPage } from "@/pages/settings";
@@ -31,6 +34,9 @@ const themes = ["system", "light", "dark"];
 const theme = preference("theme", "system");
 theme.subscribe((name) => (document.documentElement.dataset.theme = name));
 
+const kindAt = (section: string) =>
+  Object.values(standardKinds).find(({ field }) => plural(kindOf(field).name) === section) as Kind<Case> | undefined;
+
 function route(path: string) {
   const [section, scope, name] = path.split("/").slice(1);
   if (section === "account") return <AccountPage />;
@@ -41,7 +47,9 @@ function route(path: string) {
       </Page>
     );
   if (!syncCount.value) return <Empty>Loading…</Empty>;
-  const object = { key: `${scope}/${name}`, project: scope, name };
+  const object = { key: `${section}/${scope}/${name}`, project: scope, name: decodeURIComponent(name ?? "") };
+  const kind = name && kindAt(section);
+  if (kind) return <ResourcePage kind={kind} {...object} />;
   switch (section) {
     case "":
       return <OverviewPage />;
@@ -72,7 +80,7 @@ function route(path: string) {
 
 function currentSection() {
   const section = currentPath.value.split("/")[1];
-  return section === "volumes" ? "storage" : section || "overview";
+  return kindAt(section)?.list.split("/")[1] ?? (section === "volumes" ? "storage" : section || "overview");
 }
 
 function Content() {

@@ -1,18 +1,21 @@
-import { readFileSync } from "node:fs";
+import { randomBytes } from "node:crypto";
+import { readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { expect, type Page } from "@playwright/test";
 import {
   argon,
   button,
   createUser,
-  expectAccessible,
+  downloaded,
   expectInertMarkup,
   expectState,
   fill,
+  inspect,
   link,
   logInAsAdmin,
   markup,
   password,
   perform,
+  performOn,
   row,
   setting,
   submit,
@@ -20,16 +23,6 @@ import {
 } from "./fixtures";
 
 const openMenu = (page: Page, name: string) => button(page, `Actions for ${name}`).click();
-
-async function downloaded(page: Page, start: () => Promise<void>) {
-  const [download] = await Promise.all([page.waitForEvent("download"), start()]);
-  return readFileSync(await download.path(), "utf8");
-}
-
-async function review(page: Page, name: string) {
-  await expectAccessible(page);
-  await page.screenshot({ path: `${setting("OUTPUT")}/${name}.png` });
-}
 
 async function expectSuccess(page: Page) {
   await expect(page.locator(".page-header .badge")).toHaveText(/succeeded|failed/);
@@ -42,9 +35,9 @@ test("a target needs a saved key, which opens the repository again", async ({ pa
   await page.goto("/backups/targets");
   await button(page, "Add target").click();
   await fill(page, location);
-  const key = await downloaded(page, () => button(page, "Download key").click());
+  const key = readFileSync(await downloaded(page, () => button(page, "Download key").click()), "utf8");
   await expect(page.locator("dialog input:invalid")).toHaveAccessibleName(/I have saved/);
-  await review(page, "add-target");
+  await inspect(page, "add-target");
   await submit(page, { "I have saved the key outside this cluster": "on" });
   await openMenu(page, "offsite");
   await perform(page, "Remove");
@@ -64,7 +57,7 @@ test("a policy covers a volume, which is recovered", async ({ page }) => {
   await openMenu(page, "nightly");
   await perform(page, "Edit", { "Keep weekly": "4" });
   await expect(row(page, "nightly")).toContainText("7 daily, 4 weekly");
-  await review(page, "policies");
+  await inspect(page, "policies");
   await openMenu(page, "nightly");
   await perform(page, "Run now");
   await expect(row(page, "succeeded")).toHaveCount(2);
@@ -73,17 +66,17 @@ test("a policy covers a volume, which is recovered", async ({ page }) => {
   await submit(page, { Target: "offsite" });
   await expectSuccess(page);
   await page.goto("/volumes/default/data");
-  await perform(page, "Remove");
+  await performOn(page, "", "Remove");
   await expect.poll(() => argon("volume", "ls")).not.toContain("data");
   await page.goto("/backups/recovery");
   await submit(page, { Target: "offsite" });
   await expect(page.getByText("The oldest data is from")).toBeVisible();
-  await review(page, "recovery");
+  await inspect(page, "recovery");
   await page.getByLabel("Only preview").uncheck();
   await submit(page);
   await expectSuccess(page);
   await expect(row(page, "volume/data")).toContainText("restored");
-  await review(page, "job");
+  await inspect(page, "job");
 
   await page.goto("/backups/policies");
   await openMenu(page, "nightly");
@@ -101,13 +94,13 @@ test("a project admin cancels, makes, restores, browses and removes a backup", a
   await page.goto("/volumes/default/data");
   await submit(page, { User: "erin", Password: password });
   argon("backup", "target", "set", "offsite", "--bandwidth", "64KiB");
-  await perform(page, "Back up", { Target: "offsite" });
+  await performOn(page, "", "Back up", { Target: "offsite" });
   await expect(page.getByRole("progressbar")).toBeVisible();
   await perform(page, "Cancel job");
   await expectState(page, "canceled");
   argon("backup", "target", "set", "offsite", "--bandwidth", "1GiB");
   await page.goBack();
-  await perform(page, "Back up", { Target: "offsite", Comment: markup });
+  await performOn(page, "", "Back up", { Target: "offsite", Comment: markup });
   await expectSuccess(page);
   await link(page, "Show backup").click();
   await expectInertMarkup(page);
@@ -119,10 +112,10 @@ test("a project admin cancels, makes, restores, browses and removes a backup", a
   await page.goBack();
   await link(page, "Files").click();
   await expect(button(page, "etc/")).toBeVisible();
-  await review(page, "files");
+  await inspect(page, "files");
   await button(page, "etc/").click();
   await openMenu(page, "motd");
-  expect(await downloaded(page, () => perform(page, "Download"))).toBe("hello");
+  expect(readFileSync(await downloaded(page, () => perform(page, "Download")), "utf8")).toBe("hello");
   await perform(page, "Remove");
   await expect(page).toHaveURL("/backups");
   await expect(row(page, "volume/data")).toHaveCount(1);
@@ -131,5 +124,25 @@ test("a project admin cancels, makes, restores, browses and removes a backup", a
     "Jobs",
     "Targets",
   ]);
-  await review(page, "backups");
+  await inspect(page, "backups");
+});
+
+test("a live restore finishes without a damaged chunk, and the volume shows the range", async ({ page }) => {
+  const [directory, image] = [`${setting("TARGET")}/chunks`, `${setting("OUTPUT")}/random.raw`];
+  const chunks = () => readdirSync(directory, { recursive: true }).map((name) => `${directory}/${name}`);
+  const before = chunks();
+  writeFileSync(image, Buffer.concat([Buffer.alloc(1 << 20), randomBytes(1 << 20)]));
+  argon("volume", "import", "disk", image, "--format", "raw");
+  argon("machine", "create", "vm", "--volume", "disk", "--memory", "128MiB", "--stopped");
+  argon("backup", "create", "machine/vm", "--target", "offsite");
+  rmSync(chunks().find((file) => !before.includes(file) && statSync(file).size >= 1 << 20)!);
+  await logInAsAdmin(page);
+  await page.goto("/backups");
+  await row(page, "machine/vm").getByRole("button").click();
+  await perform(page, "Restore", { "Replace the original": "on", "Live restore": "on" });
+  await expectState(page, "failed");
+  await page.goto("/volumes/default/disk");
+  await perform(page, "Finish restore with damage");
+  await expect(row(page, "1048576")).toContainText("zeroed");
+  await inspect(page, "damaged-ranges");
 });

@@ -1,6 +1,6 @@
 import { execFileSync } from "node:child_process";
 import { AxeBuilder } from "@axe-core/playwright";
-import { test as base, expect, type Page } from "@playwright/test";
+import { test as base, expect, type Locator, type Page } from "@playwright/test";
 
 export const password = "correct horse battery";
 export const markup = "<img/src=x/onerror=alert(1)>";
@@ -18,8 +18,9 @@ export const argon = (...args: string[]) =>
     input: password,
     stdio: "pipe",
   });
-export const killServer = (name: string) =>
-  execFileSync(setting("BINARY"), ["dev", "kill", name, "--dir", setting("CLUSTER_DIR")]);
+export const dev = (...args: string[]) =>
+  execFileSync(setting("BINARY"), ["dev", ...args, "--dir", setting("CLUSTER_DIR")]);
+export const specOf = (kind: string, name: string) => argon("get", kind, name, "-o", "yaml");
 export const loginLink = () => /\/login#link=\S+/.exec(argon("web"))![0];
 
 export function createUser(name: string, role: string) {
@@ -50,7 +51,7 @@ export const button = (page: Page, name: string) => page.getByRole("button", { n
 export const link = (page: Page, name: string) => page.getByRole("link", { name, exact: true }).last();
 export const row = (page: Page, name: string) =>
   page.getByRole("row").filter({ has: page.getByText(name, { exact: true }) });
-export const fact = (page: Page, name: string) => page.locator(`dt:text-is("${name}") + dd`);
+export const fact = (page: Page, name: string) => page.locator(`main dt:text-is("${name}") + dd`);
 export const expectState = (page: Page, state: string) => expect(page.locator(".page-header .badge")).toHaveText(state);
 
 export async function logInAsAdmin(page: Page) {
@@ -58,32 +59,94 @@ export async function logInAsAdmin(page: Page) {
   await expect(page.getByRole("heading", { name: "Overview" })).toBeVisible();
 }
 
-/** Fills in the topmost form, by label. */
-export async function fill(page: Page, input: Record<string, string>) {
+/** The text of a control, the files to choose, or the rows to add to a list. */
+export type Input = Record<string, string | string[] | Record<string, string>[]>;
+
+async function fillIn(scope: Locator, input: Input) {
   for (const [label, value] of Object.entries(input)) {
-    const control = page.locator("form").last().getByLabel(label, { exact: true });
-    const type = await control.evaluate((element: HTMLInputElement) => element.type);
-    if (type === "select-one") await control.selectOption(value);
-    else if (type === "file") await control.setInputFiles(value);
-    else if (type === "checkbox") await control.check();
-    else await control.fill(value);
+    if (typeof value[0] === "object") {
+      const list = scope.getByRole("group", { name: label, exact: true });
+      for (const row of value as Record<string, string>[]) {
+        await list.getByRole("button", { name: "Add" }).last().click();
+        await fillIn(list.locator(".entry").last(), row);
+      }
+      continue;
+    }
+    const control = scope.getByLabel(label, { exact: true }).first();
+    const type = await control.evaluate((element: HTMLInputElement) => {
+      for (let at = element.parentElement; at; at = at.parentElement)
+        if (at instanceof HTMLDetailsElement) at.open = true;
+      return element.type;
+    });
+    if (type === "select-one") await control.selectOption(value as string);
+    else if (type === "file") await control.setInputFiles(value as string[]);
+    else if (type === "checkbox") await control.setChecked(!!value);
+    else await control.fill(value as string);
   }
 }
 
-export async function submit(page: Page, input: Record<string, string> = {}) {
+const topForm = (page: Page) => page.locator("form").last();
+const submitButton = (page: Page) => topForm(page).locator("button.primary, button.danger");
+export const review = (page: Page) => page.getByRole("region", { name: "Review" });
+
+/** Fills in the topmost form, by label. */
+export const fill = (page: Page, input: Input) => fillIn(topForm(page), input);
+
+export async function submit(page: Page, input: Input = {}) {
   await fill(page, input);
-  await page.locator("form").last().locator("button.primary, button.danger").click();
+  await submitButton(page).click();
 }
 
-/** Opens an action's dialog, submits it and expects success. The CLI must know the flags of the equivalent command. */
-export async function perform(page: Page, label: string, input: Record<string, string> = {}) {
+/** The CLI must know the flags of an equivalent command. A document must lead to a change. */
+function checkCommand(command: string) {
+  const run = (script: string) =>
+    execFileSync("sh", ["-ec", script, setting("BINARY"), setting("SERVER_DIR")], { encoding: "utf8" });
+  if (!command.startsWith("printf")) return void run(command.replace(/^argon (.*?)( -- .*)?$/gm, '"$0" $1 --help'));
+  if (command.includes('"SECRET"')) return;
+  expect(run(`${command.replace("| argon", '| "$0" --dir "$1"')} --dry-run`), command).toMatch(/: (create|change)/);
+}
+
+/** Opens an action's dialog, and submits it. If it has a review, it saves after that. */
+export async function attempt(page: Page, label: string, input: Input = {}) {
   await button(page, label).click();
+  await page.locator("dialog form").waitFor();
   await fill(page, input);
-  const command = await page.locator("dialog details code").innerText();
-  execFileSync("sh", ["-ec", command.replace(/^argon (.*?)( -- .*)?$/gm, '"$0" $1 --help'), setting("BINARY")]);
+  checkCommand(await page.locator("dialog details code").innerText());
+  if ((await submitButton(page).innerText()) === "Review") {
+    await submit(page);
+    await review(page).or(page.locator("dialog [role=alert]")).waitFor();
+  }
   await submit(page);
-  await expect(page.locator("dialog:not(:has([role=alert]))")).toHaveCount(0);
+}
+
+/** Is like attempt, and expects success. It returns the result that the dialog has shown, if any. */
+export async function perform(page: Page, label: string, input: Input = {}) {
+  await attempt(page, label, input);
+  await expect(page.locator("dialog:has(form):not(:has([role=alert]))")).toHaveCount(0);
   expect(await page.locator("dialog [role=alert]").allInnerTexts()).toEqual([]);
+  const result = await page.locator("dialog").allInnerTexts();
+  if (result.length) await button(page, "Close").click();
+  return result.join();
+}
+
+/** Is like perform, for an action in the menu of a row. Without a row, it uses the menu of the page. */
+export async function performOn(page: Page, name: string, label: string, input: Input = {}) {
+  await button(page, name ? `Actions for ${name}` : "More actions").click();
+  return perform(page, label, input);
+}
+
+/** Returns the path of the file that an action downloads. */
+export async function downloaded(page: Page, start: () => Promise<unknown>) {
+  const [download] = await Promise.all([page.waitForEvent("download"), start()]);
+  const path = `${setting("OUTPUT")}/${download.suggestedFilename()}`;
+  await download.saveAs(path);
+  return path;
+}
+
+/** Checks a page with axe, and saves a screenshot. */
+export async function inspect(page: Page, name: string) {
+  await expectAccessible(page);
+  await page.screenshot({ path: `${setting("OUTPUT")}/${name}.png` });
 }
 
 export async function expectAccessible(page: Page) {

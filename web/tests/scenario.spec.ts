@@ -7,7 +7,8 @@ import {
   expectInertMarkup,
   expectState,
   fact,
-  killServer,
+  dev,
+  inspect,
   link,
   logInAsAdmin,
   markup,
@@ -100,7 +101,7 @@ test("run an app, follow its logs, open a shell, update it and roll back", async
   });
   await link(page, "Logs").click();
   await expectInertMarkup(page);
-  await perform(page, "Update", { Environment: "TEXT=updated" });
+  await perform(page, "Edit", { Environment: "TEXT=updated" });
   await expect(page.getByRole("log")).toContainText("updated");
   await expectState(page, "running");
   await perform(page, "Roll back");
@@ -120,6 +121,9 @@ test("run a system container and use its console", async ({ page }) => {
   await expect(fact(page, "Type")).toHaveText("System container");
   await link(page, "Serial console").click();
   await expectShell(page);
+  await link(page, "Shell").click();
+  await submit(page);
+  await expectShell(page);
   argon("machine", "rm", "box", "--force", "--yes");
 });
 
@@ -136,8 +140,9 @@ test("removing a volume lists its snapshots first", async ({ page }) => {
   await page.goto("/storage");
   await perform(page, "Create volume", { Name: "scratch", Size: "16MiB" });
   await link(page, "scratch").click();
-  await perform(page, "Resize", { Size: "32MiB" });
+  await perform(page, "Edit", { Size: "32MiB" });
   await perform(page, "Take snapshot", { Name: "monday" });
+  await button(page, "More actions").click();
   await button(page, "Remove").click();
   await submit(page);
   await expect(page.getByRole("alert")).toContainText("scratch/monday");
@@ -179,17 +184,12 @@ test("manage projects, users and roles", async ({ page }) => {
 
 test("change machines and servers", async ({ page }) => {
   await page.goto("/machines/default/web/disks");
-  await button(page, "More actions").click();
-  await perform(page, "Edit labels", { Labels: "tier=frontend" });
-  await button(page, "More actions").click();
-  await perform(page, "Edit", { "Deletion protection": "on" });
+  await perform(page, "Edit", { Labels: "tier=frontend", "Deletion protection": "on" });
   await perform(page, "Add disk", { Name: "uploads", Size: "64MiB" });
   await page.goto("/machines/default/web");
-  await button(page, "More actions").click();
-  await perform(page, "Change hardware", { "Machine version": "newest" });
-  await expect(fact(page, "Machine version")).not.toHaveText(/\d/);
-  await button(page, "More actions").click();
-  await perform(page, "Change hardware", { "Machine version": "7.2" });
+  await perform(page, "Edit", { "Machine version": "" });
+  await expect(fact(page, "Machine version")).toHaveCount(0);
+  await perform(page, "Edit", { "Machine version": "7.2" });
   await expect(fact(page, "Machine version")).toHaveText("7.2");
   await page.goto("/servers/all/s2");
   await perform(page, "Edit labels", { Labels: "rack=b" });
@@ -203,11 +203,13 @@ test("trace a packet through a firewall rule", async ({ page }) => {
   await page.goto("/networks");
   await perform(page, "Create network", { Name: "lab" });
   await link(page, "Firewall").click();
-  await perform(page, "Create rule", {
+  await perform(page, "Create firewall rule", {
     Name: "no-smtp",
+    Network: "default",
     Action: "deny",
-    From: "web",
-    Ports: "25",
+    Protocol: "tcp",
+    From: [{ Machine: "web" }],
+    Ports: [{ First: "25" }],
     "Match outbound traffic": "on",
   });
   await link(page, "Packet trace").click();
@@ -218,12 +220,16 @@ test("trace a packet through a firewall rule", async ({ page }) => {
 test("route a host to a machine", async ({ page }) => {
   await page.goto("/networks");
   await link(page, "Domains").click();
-  await perform(page, "Add domain", { Name: "example.com", "Granted to projects": "default" });
+  await perform(page, "Create domain", { Name: "example.com", default: "on" });
   await link(page, "Routes").click();
-  await perform(page, "Create route", { Host: "www.example.com/count", Target: "machine/web:80" });
+  await perform(page, "Create route", { Host: "www.example.com", "Path prefix": "/count", Machine: "web", Port: "80" });
   await expect(page.locator("tbody")).toContainText("Cluster CA");
   expect(argon("domain", "ls")).toContain("www.example.com_count");
-  argon("route", "rm", "www.example.com_count");
+  await page.goto("/machines/default/web");
+  await link(page, "www.example.com_count").click();
+  await link(page, "Requests").click();
+  await expect(page.getByText("No recent requests.")).toBeVisible();
+  await perform(page, "Remove");
 });
 
 test("run a job, and remove machines in bulk", async ({ page }) => {
@@ -240,7 +246,7 @@ test("run a job, and remove machines in bulk", async ({ page }) => {
 
 test("every page is accessible and fits a phone", async ({ page }, info) => {
   const paths =
-    "/ /machines /machines/new /machines/default/web /apps /apps/default/ticker /storage /volumes/default/uploads /networks /servers /servers/all/s1 /tasks /access /account /settings";
+    "/ /machines /machines/new /machines/default/web /apps /apps/default/ticker /storage /volumes/default/uploads /networks /networks/default/default /images/default/tiny /users/all/alice /servers /servers/all/s1 /tasks /access /account /settings";
   for (const path of paths.split(" ")) {
     await page.goto(path);
     await expect(page.locator("h1")).not.toHaveText("Not found");
@@ -272,13 +278,22 @@ test("the page reconnects and shows the failover when its server is killed", asy
   const victim = await fact(page, "Served by").innerText();
   await page.goto("/machines/default/web");
   if ((await fact(page, "Server").innerText()) !== victim) await migrate(page, victim);
-  killServer(victim);
+  dev("kill", victim);
   await expect(page.getByText("Disconnected from the cluster")).toBeVisible();
   await expect(page.getByText("Disconnected from the cluster")).toBeHidden();
   await expect(fact(page, "Server")).toHaveText(new RegExp(`^(?!${victim})s\\d$`));
   await expectState(page, "running");
   await link(page, "Overview").click();
   await expect(page.locator(".headline")).toContainText("1 server is down");
+  await expect(fact(page, "Lost servers").getByRole("link")).toHaveText(victim);
+  await expect(row(page, "web")).toContainText(/running\s*s\d\s*[\d.]+ s/);
+  await expect(page.getByRole("list", { name: "Timeline" })).toContainText(/is lost.*running on/s);
+  const card = page.getByRole("region", { name: `Server ${victim}` });
+  await expect(card).toContainText("down");
+  await expect(card.getByRole("meter")).toHaveCount(0);
+  await expect(page.getByText("The same applies to")).toBeVisible();
+  await page.setViewportSize({ width: 1360, height: 1400 });
+  await inspect(page, "failure");
   await button(page, "Log out").click();
   await expect(button(page, "Log in")).toBeVisible();
 });

@@ -22,7 +22,7 @@ import {
 test("a login link works once, and the first load is under 300 KB", async ({ page }) => {
   const url = loginLink();
   await page.goto(url);
-  await expect(page.getByText("Servers by zone")).toBeVisible();
+  await expect(page.getByText("Servers and their workloads")).toBeVisible();
   expect(page.url()).not.toContain("link");
   const size = await page.evaluate(async () => {
     await document.fonts.ready;

@@ -472,7 +472,10 @@ type ErrorDetail struct {
 	// before-upgrade". Repeat the request with these in accepted_losses to proceed.
 	Losses []string `protobuf:"bytes,6,rep,name=losses,proto3" json:"losses,omitempty"`
 	// Actions that may resolve the error or help to diagnose it, most relevant first.
-	Remedies      []*Remedy `protobuf:"bytes,7,rep,name=remedies,proto3" json:"remedies,omitempty"`
+	Remedies []*Remedy `protobuf:"bytes,7,rep,name=remedies,proto3" json:"remedies,omitempty"`
+	// The field of a resource that the error is about, as a path of JSON names such as "spec.ports[0].guestPort". The
+	// path may lack its list indices. Empty if the error concerns several fields, or none.
+	Field         string `protobuf:"bytes,8,opt,name=field,proto3" json:"field,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -556,6 +559,13 @@ func (x *ErrorDetail) GetRemedies() []*Remedy {
 	return nil
 }
 
+func (x *ErrorDetail) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
 // Hint attaches remedies to a warning or a problem description in a successful response.
 type Hint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -563,7 +573,9 @@ type Hint struct {
 	// string field of the message that contains this hint, or in a string field of a nested message.
 	Text string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
 	// Actions that may resolve the problem or help to diagnose it, most relevant first.
-	Remedies      []*Remedy `protobuf:"bytes,2,rep,name=remedies,proto3" json:"remedies,omitempty"`
+	Remedies []*Remedy `protobuf:"bytes,2,rep,name=remedies,proto3" json:"remedies,omitempty"`
+	// For a warning of the cluster's status: the ID of the one object that it is about, if any.
+	SubjectId     string `protobuf:"bytes,3,opt,name=subject_id,json=subjectId,proto3" json:"subject_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -610,6 +622,13 @@ func (x *Hint) GetRemedies() []*Remedy {
 		return x.Remedies
 	}
 	return nil
+}
+
+func (x *Hint) GetSubjectId() string {
+	if x != nil {
+		return x.SubjectId
+	}
+	return ""
 }
 
 // Remedy is an action that a caller can take after an error or a warning. Clients present it in
@@ -690,7 +709,7 @@ var File_argon_v1_error_proto protoreflect.FileDescriptor
 
 const file_argon_v1_error_proto_rawDesc = "" +
 	"\n" +
-	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xff\x01\n" +
+	"\x14argon/v1/error.proto\x12\bargon.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x95\x02\n" +
 	"\vErrorDetail\x12-\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x15.argon.v1.ErrorReasonR\x06reason\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -699,10 +718,13 @@ const file_argon_v1_error_proto_rawDesc = "" +
 	"changed_by\x18\x04 \x01(\tR\tchangedBy\x124\n" +
 	"\achanged\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\achanged\x12\x16\n" +
 	"\x06losses\x18\x06 \x03(\tR\x06losses\x12,\n" +
-	"\bremedies\x18\a \x03(\v2\x10.argon.v1.RemedyR\bremedies\"H\n" +
+	"\bremedies\x18\a \x03(\v2\x10.argon.v1.RemedyR\bremedies\x12\x14\n" +
+	"\x05field\x18\b \x01(\tR\x05field\"g\n" +
 	"\x04Hint\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12,\n" +
-	"\bremedies\x18\x02 \x03(\v2\x10.argon.v1.RemedyR\bremedies\"|\n" +
+	"\bremedies\x18\x02 \x03(\v2\x10.argon.v1.RemedyR\bremedies\x12\x1d\n" +
+	"\n" +
+	"subject_id\x18\x03 \x01(\tR\tsubjectId\"|\n" +
 	"\x06Remedy\x12.\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x16.argon.v1.RemedyActionR\x06action\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +

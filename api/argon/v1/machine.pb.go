@@ -5698,16 +5698,16 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x10no_anti_spoofing\x18\a \x01(\bR\x0enoAntiSpoofing\x12\x1f\n" +
 	"\vtrunk_vlans\x18\b \x03(\rR\n" +
 	"trunkVlans\x12\x19\n" +
-	"\bdns_ipv6\x18\t \x01(\bR\adnsIpv6\"\xf7\x01\n" +
-	"\tCloudInit\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\rR\brevision\x12\x12\n" +
+	"\bdns_ipv6\x18\t \x01(\bR\adnsIpv6\"\x81\x02\n" +
+	"\tCloudInit\x12 \n" +
+	"\brevision\x18\x01 \x01(\rB\x04\xf8\xb5\x18\x01R\brevision\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1e\n" +
 	"\bssh_keys\x18\x03 \x03(\tB\x03\x80\x01\x01R\asshKeys\x12(\n" +
 	"\rpassword_hash\x18\x04 \x01(\tB\x03\x80\x01\x01R\fpasswordHash\x12 \n" +
 	"\tuser_data\x18\x05 \x01(\fB\x03\x80\x01\x01R\buserData\x12*\n" +
-	"\x0enetwork_config\x18\x06 \x01(\fB\x03\x80\x01\x01R\rnetworkConfig\x12\"\n" +
+	"\x0enetwork_config\x18\x06 \x01(\fB\x03\x80\x01\x01R\rnetworkConfig\x12&\n" +
 	"\n" +
-	"content_id\x18\a \x01(\tB\x03\x80\x01\x01R\tcontentId\"\x8e\x01\n" +
+	"content_id\x18\a \x01(\tB\a\xf8\xb5\x18\x01\x80\x01\x01R\tcontentId\"\x8e\x01\n" +
 	"\x06Resume\x12#\n" +
 	"\rcheckpoint_id\x18\x01 \x01(\tR\fcheckpointId\x12\x1a\n" +
 	"\bverified\x18\x02 \x01(\bR\bverified\x12&\n" +

@@ -158,6 +158,7 @@ type WatchedObject struct {
 	//	*WatchedObject_Store
 	//	*WatchedObject_Project
 	//	*WatchedObject_Task
+	//	*WatchedObject_Route
 	View          isWatchedObject_View `protobuf_oneof:"view"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -333,6 +334,15 @@ func (x *WatchedObject) GetTask() *Task {
 	return nil
 }
 
+func (x *WatchedObject) GetRoute() *Route {
+	if x != nil {
+		if x, ok := x.View.(*WatchedObject_Route); ok {
+			return x.Route
+		}
+	}
+	return nil
+}
+
 type isWatchedObject_View interface {
 	isWatchedObject_View()
 }
@@ -394,6 +404,10 @@ type WatchedObject_Task struct {
 	Task *Task `protobuf:"bytes,15,opt,name=task,proto3,oneof"`
 }
 
+type WatchedObject_Route struct {
+	Route *Route `protobuf:"bytes,16,opt,name=route,proto3,oneof"`
+}
+
 func (*WatchedObject_Machine) isWatchedObject_View() {}
 
 func (*WatchedObject_App) isWatchedObject_View() {}
@@ -422,11 +436,13 @@ func (*WatchedObject_Project) isWatchedObject_View() {}
 
 func (*WatchedObject_Task) isWatchedObject_View() {}
 
+func (*WatchedObject_Route) isWatchedObject_View() {}
+
 var File_argon_v1_watch_service_proto protoreflect.FileDescriptor
 
 const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/secret.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x1bargon/v1/task_service.proto\x1a\x15argon/v1/volume.proto\"\x15\n" +
+	"\x1cargon/v1/watch_service.proto\x12\bargon.v1\x1a\x15argon/v1/access.proto\x1a\x12argon/v1/app.proto\x1a!argon/v1/checkpoint_service.proto\x1a\x1eargon/v1/cluster_service.proto\x1a\x14argon/v1/event.proto\x1a\x17argon/v1/firewall.proto\x1a\x1aargon/v1/floating_ip.proto\x1a\x14argon/v1/image.proto\x1a\x16argon/v1/machine.proto\x1a\x16argon/v1/network.proto\x1a\x19argon/v1/permission.proto\x1a\x14argon/v1/route.proto\x1a\x15argon/v1/secret.proto\x1a\x1dargon/v1/server_service.proto\x1a\x1cargon/v1/share_service.proto\x1a\x14argon/v1/store.proto\x1a\x1bargon/v1/task_service.proto\x1a\x15argon/v1/volume.proto\"\x15\n" +
 	"\x13WatchClusterRequest\"\xdd\x01\n" +
 	"\x14WatchClusterResponse\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.argon.v1.WatchedObjectR\aobjects\x12\x1f\n" +
@@ -434,7 +450,7 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"removedIds\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x120\n" +
 	"\x06status\x18\x04 \x01(\v2\x18.argon.v1.StatusResponseR\x06status\x12'\n" +
-	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xb4\x05\n" +
+	"\x06events\x18\x05 \x03(\v2\x0f.argon.v1.EventR\x06events\"\xdd\x05\n" +
 	"\rWatchedObject\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12-\n" +
 	"\amachine\x18\x02 \x01(\v2\x11.argon.v1.MachineH\x00R\amachine\x12!\n" +
@@ -454,7 +470,8 @@ const file_argon_v1_watch_service_proto_rawDesc = "" +
 	"\x06server\x18\f \x01(\v2\x14.argon.v1.ServerViewH\x00R\x06server\x12'\n" +
 	"\x05store\x18\r \x01(\v2\x0f.argon.v1.StoreH\x00R\x05store\x12-\n" +
 	"\aproject\x18\x0e \x01(\v2\x11.argon.v1.ProjectH\x00R\aproject\x12$\n" +
-	"\x04task\x18\x0f \x01(\v2\x0e.argon.v1.TaskH\x00R\x04taskB\x06\n" +
+	"\x04task\x18\x0f \x01(\v2\x0e.argon.v1.TaskH\x00R\x04task\x12'\n" +
+	"\x05route\x18\x10 \x01(\v2\x0f.argon.v1.RouteH\x00R\x05routeB\x06\n" +
 	"\x04view2v\n" +
 	"\fWatchService\x12f\n" +
 	"\fWatchCluster\x12\x1d.argon.v1.WatchClusterRequest\x1a\x1e.argon.v1.WatchClusterResponse\"\x15\x8a\xb5\x18\x11\n" +
@@ -493,6 +510,7 @@ var file_argon_v1_watch_service_proto_goTypes = []any{
 	(*Store)(nil),                // 16: argon.v1.Store
 	(*Project)(nil),              // 17: argon.v1.Project
 	(*Task)(nil),                 // 18: argon.v1.Task
+	(*Route)(nil),                // 19: argon.v1.Route
 }
 var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	2,  // 0: argon.v1.WatchClusterResponse.objects:type_name -> argon.v1.WatchedObject
@@ -512,13 +530,14 @@ var file_argon_v1_watch_service_proto_depIdxs = []int32{
 	16, // 14: argon.v1.WatchedObject.store:type_name -> argon.v1.Store
 	17, // 15: argon.v1.WatchedObject.project:type_name -> argon.v1.Project
 	18, // 16: argon.v1.WatchedObject.task:type_name -> argon.v1.Task
-	0,  // 17: argon.v1.WatchService.WatchCluster:input_type -> argon.v1.WatchClusterRequest
-	1,  // 18: argon.v1.WatchService.WatchCluster:output_type -> argon.v1.WatchClusterResponse
-	18, // [18:19] is the sub-list for method output_type
-	17, // [17:18] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	19, // 17: argon.v1.WatchedObject.route:type_name -> argon.v1.Route
+	0,  // 18: argon.v1.WatchService.WatchCluster:input_type -> argon.v1.WatchClusterRequest
+	1,  // 19: argon.v1.WatchService.WatchCluster:output_type -> argon.v1.WatchClusterResponse
+	19, // [19:20] is the sub-list for method output_type
+	18, // [18:19] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_watch_service_proto_init() }
@@ -537,6 +556,7 @@ func file_argon_v1_watch_service_proto_init() {
 	file_argon_v1_machine_proto_init()
 	file_argon_v1_network_proto_init()
 	file_argon_v1_permission_proto_init()
+	file_argon_v1_route_proto_init()
 	file_argon_v1_secret_proto_init()
 	file_argon_v1_server_service_proto_init()
 	file_argon_v1_share_service_proto_init()
@@ -558,6 +578,7 @@ func file_argon_v1_watch_service_proto_init() {
 		(*WatchedObject_Store)(nil),
 		(*WatchedObject_Project)(nil),
 		(*WatchedObject_Task)(nil),
+		(*WatchedObject_Route)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

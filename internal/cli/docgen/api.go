@@ -240,8 +240,8 @@ func each[D any](list descriptorList[D]) iter.Seq[D] {
 	}
 }
 
-// resourceComments returns a JSON object with the comments of the kinds and of their fields, by full name.
-// Package comments embeds it.
+// resourceComments returns a JSON object with the comments of the kinds, the cluster's settings and their fields, by full
+// name. Package comments and the web console embed it.
 func resourceComments(files []protoreflect.FileDescriptor) string {
 	comments := map[protoreflect.FullName]string{}
 	var add func(d protoreflect.Descriptor, inside protoreflect.MessageDescriptor)
@@ -259,7 +259,7 @@ func resourceComments(files []protoreflect.FileDescriptor) string {
 	}
 	for _, f := range files {
 		for m := range each(f.Messages()) {
-			if schema.KindOfMessage(m) != nil {
+			if schema.KindOfMessage(m) != nil || m.Name() == "Settings" {
 				add(m, m)
 			}
 		}

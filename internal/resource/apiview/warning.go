@@ -43,10 +43,11 @@ func About(condition string, subject record.Named, h *argonv1.Hint) Warning {
 	return Warning{Hint: h, Key: condition + "/" + subject.GetMeta().GetId()}
 }
 
-// Hints returns the texts and remedies of warnings.
+// Hints returns the texts, remedies and subjects of warnings.
 func Hints(warnings []Warning) (hints []*argonv1.Hint) {
 	for _, w := range warnings {
-		hints = append(hints, w.Hint)
+		_, subject, _ := strings.Cut(w.Key, "/")
+		hints = append(hints, &argonv1.Hint{Text: w.GetText(), Remedies: w.GetRemedies(), SubjectId: subject})
 	}
 	return hints
 }

@@ -1,7 +1,6 @@
 package apps
 
 import (
-	"context"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -16,14 +15,13 @@ import (
 
 // guardReferences makes a transaction that writes an app conflict with concurrent changes that would
 // invalidate the app's spec.
-func guardReferences(_ context.Context, w standard.Write, old, app *catalogv1.App) error {
+func guardReferences(w standard.Write, old, app *catalogv1.App) {
 	st, txn := w.State, w.Txn
 	if !proto.Equal(app.GetSpec(), old.GetSpec()) {
 		txn.Serialize(st.Revision) // Nothing claims the ports and the addresses of an app.
 	}
 	holdGroupOwner(st, app, txn)
 	guardImage(st, app, txn)
-	return nil
 }
 
 // checkNotReserved rejects a new mount of a volume that another app reserves. The volume need not exist yet.

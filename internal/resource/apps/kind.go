@@ -49,7 +49,7 @@ func Kind() standard.Kind {
 // Rules is like Kind, but also admits the privileged apps that serve and mount shares.
 func Rules() standard.Rules[*catalogv1.App, *argonv1.App] {
 	return standard.Rules[*catalogv1.App, *argonv1.App]{
-		Expand: expand, Plan: guardReferences, Delete: planDeletion, Unlisted: record.IsShare, View: View,
+		Expand: expand, Plan: plan, Delete: planDeletion, Unlisted: record.IsShare, View: View,
 	}
 }
 
@@ -107,6 +107,15 @@ func expand(ctx context.Context, w standard.Write, old, app *catalogv1.App) (err
 	warnOfReplicas(w, old, app)
 	w.Report.Warnings = append(w.Report.Warnings, imageWarnings(w.State, old, app)...)
 	return err
+}
+
+func plan(_ context.Context, w standard.Write, old, app *catalogv1.App) error {
+	guardReferences(w, old, app)
+	isService := app.GetSpec().GetJob() == nil && !record.IsShare(app)
+	if old != nil && old.GetRevision() != app.GetRevision() && isService && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+		w.ReportUpdate(app.GetMeta().GetName(), app.GetRevision())
+	}
+	return nil
 }
 
 func planCreation(st *catalog.State, app *catalogv1.App) error {

@@ -74,7 +74,6 @@ func plan(ctx context.Context, w standard.Write, old, s *catalogv1.Secret) error
 
 // updateApps gives the latest version of a secret to the apps that use it.
 func updateApps(ctx context.Context, w standard.Write, s *catalogv1.Secret) error {
-	w.Report.UpdatedApps = map[string]uint32{}
 	now := timestamppb.New(w.Env.Now())
 	w.Env = nil // No user has edited the apps, so the revisions that clients hold must stay valid.
 	for old := range w.State.AppsWith(s.GetMeta().GetName()) {
@@ -85,9 +84,6 @@ func updateApps(ctx context.Context, w standard.Write, s *catalogv1.Secret) erro
 		w.MarkChanged()
 		if err := w.Put(ctx, apps.Kind(), old, app); err != nil {
 			return err
-		}
-		if app.GetSpec().GetJob() == nil && app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
-			w.Report.UpdatedApps[app.GetMeta().GetName()] = app.GetRevision()
 		}
 	}
 	return nil

@@ -100,6 +100,7 @@ func (s Service) kindIn(req proto.Message) (Kind, error) {
 // commit carries out a mutation. Except for a deletion, it returns the resource and a report.
 func (s Service) commit(ctx context.Context, req Mutation) (_ *argonv1.Resource, report Report, err error) {
 	defer func() {
+		nameField(err)
 		if err != nil && report.Effect != "" {
 			err = resource.Errorf(resource.ReasonInterrupted, "%s: %w", report.Effect, err)
 		}

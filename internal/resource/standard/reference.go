@@ -34,10 +34,12 @@ func (w Write) resolveReferences(old, r schema.Object) (err error) {
 		}
 	}
 	schema.RewriteReferences(r, func(ref schema.Reference) string {
+		field := ref.Field
 		ref.Field = ""
 		stored, ok := known[ref]
 		if !ok && err == nil {
 			stored, err = w.resolve(ref)
+			err = atField(field, err)
 		}
 		return stored
 	})

@@ -4,6 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/argon-cluster/argon/internal/resource"
 
 	"buf.build/go/protovalidate"
 	"google.golang.org/protobuf/proto"
@@ -12,6 +16,32 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
+
+// fieldError is an error about the field at a path of a resource.
+type fieldError struct {
+	path string
+	error
+}
+
+func (e fieldError) Unwrap() error { return e.error }
+
+var wordBreak = regexp.MustCompile(`_[a-z]`)
+
+// nameField copies the path of a fieldError in err to the detail of the API error in err.
+func nameField(err error) {
+	if about, ok := errors.AsType[fieldError](err); ok && resource.DetailOf(err) != nil {
+		capitalize := func(s string) string { return strings.ToUpper(s[1:]) }
+		resource.DetailOf(err).Field = wordBreak.ReplaceAllStringFunc(about.path, capitalize)
+	}
+}
+
+// atField returns a fieldError, or nil if err is nil.
+func atField(path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fieldError{path, err}
+}
 
 // Validate checks the rules that depend on nothing but a record's spec.
 func Validate(k Kind, r schema.Object) error {
@@ -32,7 +62,8 @@ func CheckLimits(spec proto.Message) error {
 	}
 	err := protovalidate.Validate(spec, protovalidate.WithFailFast(), protovalidate.WithFilter(protovalidate.FilterFunc(isChecked)))
 	if invalid, ok := errors.AsType[*protovalidate.ValidationError](err); ok {
-		return errors.New(describeViolation(spec, invalid.Violations[0]))
+		v := invalid.Violations[0]
+		return fieldError{schema.SpecPath + "." + protovalidate.FieldPathString(v.Proto.GetField()), errors.New(describeViolation(spec, v))}
 	}
 	return err
 }

@@ -58,6 +58,14 @@ func (w Write) Warnf(format string, args ...any) {
 	w.Report.Warnings = append(w.Report.Warnings, fmt.Sprintf(format, args...))
 }
 
+// ReportUpdate adds an app's rolling update to the report. Only a kind's plan may call it.
+func (w Write) ReportUpdate(app string, revision uint32) {
+	if w.Report.UpdatedApps == nil {
+		w.Report.UpdatedApps = map[string]uint32{}
+	}
+	w.Report.UpdatedApps[app] = revision
+}
+
 // AfterCommit delays the response until f has returned, for example because a change has taken effect. The cluster must
 // not depend on f, which runs only for the calls of a Service. Only a kind's rules may call AfterCommit.
 func (w Write) AfterCommit(f func(context.Context) error) {
@@ -278,12 +286,12 @@ func checkChange(k Kind, old, r schema.Object) error {
 	}
 	for _, f := range schema.Fields(r, schema.IsImmutable) {
 		if !f.Equal(old, r) {
-			return fmt.Errorf("%s cannot be changed: create another %s", f.Path, schema.Noun(k.Name()))
+			return atField(f.Path, fmt.Errorf("%s cannot be changed: create another %s", f.Path, schema.Noun(k.Name())))
 		}
 	}
 	for _, f := range schema.Fields(r, schema.IsCreateOnly) {
 		if f.IsSet(r) && !f.Equal(old, r) {
-			return fmt.Errorf("%s applies only to a new %s", f.Path, schema.Noun(k.Name()))
+			return atField(f.Path, fmt.Errorf("%s applies only to a new %s", f.Path, schema.Noun(k.Name())))
 		}
 	}
 	return nil
@@ -303,9 +311,9 @@ func (w Write) checkNewName(k Kind, name string) error {
 	case resource.IsDeleting(other):
 		return errDeleting(k, other)
 	case other != nil:
-		return resource.AlreadyExists(k.Name(), name)
+		return atField(schema.NamePath, resource.AlreadyExists(k.Name(), name))
 	}
-	return k.checkName(name)
+	return atField(schema.NamePath, k.checkName(name))
 }
 
 func (w Write) rename(k Kind, r schema.Object, name string) error {
@@ -361,7 +369,7 @@ func merge(r, from schema.Object, paths []string) error {
 		value, kept := meta.GetLabels()[key]
 		return !kept || value != labels[key] || slices.Contains(paths, schema.LabelPath(key))
 	})
-	return resource.CheckLabels(meta.GetLabels())
+	return atField(schema.LabelsPath, resource.CheckLabels(meta.GetLabels()))
 }
 
 // copyLabel sets or removes one label.

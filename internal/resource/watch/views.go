@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/argon-cluster/argon/internal/resource/routes"
+
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -85,6 +87,7 @@ func (v *viewer) sources() []source {
 		sourceOf(v, catalog.KindCheckpoint, &v.st.Checkpoints, checkpointObject),
 		sourceOf(v, catalog.KindFloatingIP, &v.st.FloatingIPs, floatingIPObject),
 		sourceOf(v, catalog.KindFirewallRule, &v.st.Firewall, ruleObject),
+		sourceOf(v, catalog.KindRoute, &v.st.Routes, routeObject),
 		sourceOf(v, catalog.KindSecret, &v.st.Secrets, secretObject),
 		sourceOf(v, catalog.KindTask, &v.st.Tasks, taskObject, indexed...),
 	}
@@ -177,6 +180,14 @@ func ruleObject(v *viewer, r *catalogv1.FirewallRule) *object {
 	}
 	view := firewall.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.FirewallRule)
 	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: view}}
+}
+
+func routeObject(v *viewer, r *catalogv1.Route) *object {
+	if !v.reads(r) {
+		return nil
+	}
+	view := routes.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.Route)
+	return &object{View: &argonv1.WatchedObject_Route{Route: view}}
 }
 
 func secretObject(v *viewer, r *catalogv1.Secret) *object {

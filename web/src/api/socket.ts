@@ -13,9 +13,14 @@ import { endStreamFlag, endStreamFromJson } from "@connectrpc/connect/protocol-c
 import { sessionToken } from "@/api/client";
 
 const headerBytes = 5;
+const maxBufferedBytes = 8 << 20;
 
 export interface Socket<I extends DescMessage> {
   send(message: MessageInitShape<I>): void;
+  /** Ends the request stream. */
+  end(): void;
+  /** Resolves once little data is waiting to be sent, or the call has ended. */
+  drained(): Promise<void>;
   close(): void;
   /** Resolves when the call ends normally or is closed, and rejects with the call's error otherwise. */
   done: Promise<void>;
@@ -51,7 +56,7 @@ export function openSocket<I extends DescMessage, O extends DescMessage>(
   const url = `wss://${location.host}/ws/${method.parent.typeName}/${method.name}?${new URLSearchParams({ project })}`;
   const ws = new WebSocket(url, ["argon.v1", `session.${sessionToken()}`]);
   const { promise: done, resolve, reject } = Promise.withResolvers<void>();
-  const queue: Uint8Array<ArrayBuffer>[] = [];
+  const queue: (Uint8Array<ArrayBuffer> | string)[] = [];
   const flush = () => queue.splice(0).forEach((data) => ws.send(data));
   const finish = (error?: ConnectError) => {
     if (error) reject(error);
@@ -66,13 +71,22 @@ export function openSocket<I extends DescMessage, O extends DescMessage>(
   ws.onopen = flush;
   ws.onmessage = (event) => read(new Uint8Array(event.data));
   ws.onclose = () => reject(new ConnectError("connection lost", Code.Unavailable));
+  const write = (data: (typeof queue)[number]) => {
+    if (ws.readyState > WebSocket.OPEN) return;
+    queue.push(data);
+    if (ws.readyState === WebSocket.OPEN) flush();
+  };
   return {
     done,
     close: () => finish(),
-    send(message) {
-      if (ws.readyState > WebSocket.OPEN) return;
-      queue.push(new Uint8Array(encodeEnvelope(0, toBinary(method.input, create(method.input, message)))));
-      if (ws.readyState === WebSocket.OPEN) flush();
+    send: (message) => write(new Uint8Array(encodeEnvelope(0, toBinary(method.input, create(method.input, message))))),
+    end: () => write("end"), // Any text message has this meaning.
+    async drained() {
+      while (
+        ws.readyState === WebSocket.CONNECTING ||
+        (ws.readyState === WebSocket.OPEN && ws.bufferedAmount > maxBufferedBytes)
+      )
+        await new Promise((resolve) => setTimeout(resolve, 10));
     },
   };
 }

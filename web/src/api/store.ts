@@ -13,6 +13,7 @@ import { type Image } from "@/gen/argon/v1/image_pb";
 import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { type Meta } from "@/gen/argon/v1/meta_pb";
 import { type Network } from "@/gen/argon/v1/network_pb";
+import { type Route } from "@/gen/argon/v1/route_pb";
 import { type Secret } from "@/gen/argon/v1/secret_pb";
 import { type ServerView } from "@/gen/argon/v1/server_service_pb";
 import { type Share } from "@/gen/argon/v1/share_service_pb";
@@ -122,6 +123,7 @@ export const live = {
   network: new Collection("network", (v: Network) => v),
   floatingIp: new Collection("floating-ip", (v: FloatingIP) => v),
   firewallRule: new Collection("firewall-rule", (v: FirewallRule) => v),
+  route: new Collection("route", (v: Route) => v),
   secret: new Collection("secret", (v: Secret) => v),
   server: new Collection("server", (v: ServerView) => v.server),
   store: new Collection("store", (v: Store) => v),

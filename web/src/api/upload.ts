@@ -1,7 +1,7 @@
-import { type MessageInitShape } from "@bufbuild/protobuf";
+import { type DescMessage, type MessageInitShape } from "@bufbuild/protobuf";
 import { backOff, call, isTransient } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { openSocket } from "@/api/socket";
+import { openSocket, type Socket } from "@/api/socket";
 import { live } from "@/api/store";
 import { ImportImageRequest_HeaderSchema } from "@/gen/argon/v1/image_service_pb";
 import { TaskState } from "@/gen/argon/v1/task_service_pb";
@@ -67,4 +67,21 @@ export function importImage(header: Header, project: string, onProgress: (text: 
   const socket = openSocket(rpc.image.importImage, project, (r) => onProgress(`${r.phase} ${bytes(r.doneBytes)}`));
   socket.send({ part: { case: "header", value: header } });
   return socket.done;
+}
+
+const socketChunkBytes = 1 << 20;
+
+type DataMessage = { part: { case: "data"; value: Uint8Array } };
+
+/** Sends the content of a file. It rejects as soon as the call has failed. */
+export async function sendFile(
+  socket: Omit<Socket<DescMessage>, "send"> & { send(message: DataMessage): void },
+  file: File,
+) {
+  const failure = socket.done.then(() => new Promise<never>(() => {}));
+  for (let offset = 0; offset < file.size; offset += socketChunkBytes) {
+    await Promise.race([failure, socket.drained()]);
+    const value = new Uint8Array(await file.slice(offset, offset + socketChunkBytes).arrayBuffer());
+    socket.send({ part: { case: "data", value } });
+  }
 }

@@ -8,9 +8,9 @@ import {
 import { type ComponentChildren } from "preact";
 import { call } from "@/api/client";
 import { isProjectScoped } from "@/api/session";
-import { live, type Named, names } from "@/api/store";
-import { type Amount, pairs, shellQuote } from "@/lib/format";
-import { commaList, lines, parseLabels, removedKeys } from "@/lib/parse";
+import { live, names } from "@/api/store";
+import { type Amount, shellQuote } from "@/lib/format";
+import { commaList, lines } from "@/lib/parse";
 import { toast } from "@/ui/toast";
 
 /** Form input by field name. A checkbox is "on" or empty, and a list has one item on each line. */
@@ -37,7 +37,15 @@ export interface Field {
   section?: string;
   /** Shows the field only if an earlier field has certain input. A hidden field is empty. */
   when?: (values: Values) => unknown;
-  render?: (value: string, set: (value: string) => void) => ComponentChildren;
+  /** Folds the field away with the others of this group. */
+  group?: string;
+  /** Says what a change of the field destroys or interrupts. */
+  danger?: string;
+  render?: (value: string, set: (value: string) => void, project: string) => ComponentChildren;
+  /** Returns one text for each element of a value, for display. */
+  describe?: (value: string) => string[];
+  /** Allows several files. */
+  multiple?: boolean;
 }
 
 export interface Submission {
@@ -70,7 +78,11 @@ export interface Action {
   /** Returns the CLI arguments, without the flags of the fields. */
   command(values: Values): string[];
   /** Replaces the command if the action needs several commands. */
-  script?(values: Values): string;
+  script?(values: Values): string | undefined;
+  /** Returns the complete action for the object's current state. A form calls it when it opens, and after a conflict. */
+  load?(): Promise<Action>;
+  /** Predicts the effect, which the form shows before it lets the user save. */
+  review?(values: Values, submission: Submission): Promise<ComponentChildren>;
   /** Performs the action. Any content that it returns is shown as the result. */
   run(values: Values, submission: Submission): Promise<ComponentChildren | void>;
 }
@@ -130,11 +142,6 @@ export function removal(subject: Subject, noun: string, danger: ComponentChildre
   };
 }
 
-/** Returns the defaults for an action with the command "argon NOUN create NAME". */
-export function creation(noun: string, label = `Create ${noun}`) {
-  return { label, command: (v: Values) => [noun, "create", v.name || "NAME"] };
-}
-
 export const nameField: Field = { label: "Name", required: true, hint: "Lowercase letters, digits and hyphens." };
 export const sizeField: Field = { label: "Size", flag: "size", required: true, value: "10GiB" };
 export const labelsField: Field = { label: "Labels", type: "list", flag: "label", hint: "One KEY=VALUE on each line." };
@@ -144,11 +151,10 @@ export const replicasField: Field = {
   options: ["1", "2", "3"],
   placeholder: "Store default",
 };
-export const protectionField: Field = { label: "Deletion protection", type: "checkbox", flag: "deletion-protection" };
 export const storeField: Field = {
   label: "Store",
   flag: "store",
-  options: () => ["mirror", ...names(live.store.all)],
+  options: () => ["mirror", "local", ...names(live.store.all)],
   placeholder: "Cluster default",
 };
 export const encryptField: Field = { label: "Encrypt", type: "checkbox", flag: "encrypt" };
@@ -160,27 +166,6 @@ export const networkField: Field = {
     ...new Set([...names(live.network.in(project)), ...(live.project.find(project)?.record.spec?.networkIds ?? [])]),
   ],
 };
-
-/** Returns the parts of an action that edits an object's labels. */
-export function labelEditor(subject: Named, noun: string) {
-  const before = pairs(subject.meta.labels);
-  return {
-    ...on(subject, "Edit labels", `${noun} set`),
-    edit: true,
-    fields: { labels: { ...labelsField, value: before } },
-    command: (v: Values) => [
-      noun,
-      "set",
-      subject.name,
-      ...removedKeys(before, v.labels).flatMap((key) => ["--label", `${key}=`]),
-    ],
-    request: (v: Values) => ({
-      name: subject.name,
-      labels: parseLabels(v.labels),
-      removeLabels: removedKeys(before, v.labels),
-    }),
-  };
-}
 
 export function choices({ options = [] }: Field, project: string): [string, string][] {
   return (typeof options === "function" ? options(project) : options).map((c) => (typeof c === "string" ? [c, c] : c));
@@ -205,6 +190,32 @@ export function resolveValues(fields: Record<string, Field>, input: Values, proj
   return values;
 }
 
+export const changedFields = (fields: Record<string, Field>, values: Values) =>
+  Object.keys(fields).filter((name) => values[name] !== initialValue(fields[name]));
+
+/**
+ * Moves the user's input from a form's old fields to those that have another user's changes. It merges the lists that
+ * both have changed, and returns a note for each field that both have changed.
+ */
+export function rebase(input: Values, old: Record<string, Field>, current: Record<string, Field>) {
+  const [merged, notes]: Values[] = [{}, {}];
+  for (const [name, mine] of Object.entries(input)) {
+    const field = current[name];
+    const [base, theirs] = [old[name], field].map((f) => f && initialValue(f));
+    if (!field || mine === base) continue;
+    merged[name] = mine;
+    if (theirs === base || theirs === mine) continue;
+    const shown = field.describe?.(theirs).join("; ") || "an empty value";
+    notes[name] = `Another user has changed this to ${shown}. Your input is kept.`;
+    if (field.type !== "list") continue;
+    const [was, now] = [lines(base), lines(theirs)];
+    const kept = lines(mine).filter((item) => now.includes(item) || !was.includes(item));
+    merged[name] = [...kept, ...now.filter((item) => !was.includes(item) && !kept.includes(item))].join("\n");
+    notes[name] = "Another user has changed this too. The field now has both changes.";
+  }
+  return { merged, notes };
+}
+
 function flagWords(field: Field, value: string, edit = false): string[] {
   if (!field.flag || value === (edit ? initialValue(field) : "")) return [];
   const flag = `--${field.flag}`;
@@ -217,7 +228,8 @@ function flagWords(field: Field, value: string, edit = false): string[] {
 
 /** Returns the shell command that has the same effect as submitting the form. */
 export function commandLine(action: Action, values: Values): string {
-  if (action.script) return action.script(values);
+  const script = action.script?.(values);
+  if (script) return script;
   const words = action.command(values);
   const flags = Object.entries(action.fields ?? {}).flatMap(([name, field]) =>
     flagWords(field, values[name], action.edit),

@@ -49,11 +49,20 @@ export function shellQuote(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
 }
 
-export const secondsPer: Record<string, bigint> = { d: 86400n, h: 3600n, m: 60n, s: 1n };
+export const secondsPer: Record<string, number> = { d: 86400, h: 3600, m: 60, s: 1, ms: 0.001 };
 
 /** Formats a duration for a form field, without rounding. */
-export function exactDuration(seconds?: bigint): string {
+export function exactDuration(seconds?: Amount): string {
   if (!seconds) return "";
-  const [unit, length] = Object.entries(secondsPer).find(([, length]) => seconds % length === 0n)!;
-  return `${seconds / length}${unit}`;
+  const [unit, length] = Object.entries(secondsPer).find(([, length]) => Number(seconds) % length === 0) ?? ["s", 1];
+  return `${Number(seconds) / length}${unit}`;
 }
+
+/** Formats a number of seconds with its largest unit, such as "3.2 s" or "5 h". */
+export function duration(seconds: number): string {
+  if (seconds < 120) return `${Number(Math.max(seconds, 0).toFixed(seconds < 10 ? 1 : 0))} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} d`;
+}
+
+export const cores = (n: Amount) => n.toLocaleString("en", { maximumFractionDigits: 1 });

@@ -24,17 +24,26 @@ export function useAbortable(run: (signal: AbortSignal) => unknown, dependencies
 /** Counts the user's successful actions. Queries reload when it changes. */
 export const actionCount = signal(0);
 
+interface QueryOptions {
+  project?: string;
+  refreshMs?: number;
+  /** A change of this value reloads the data. */
+  version?: unknown;
+  skip?: boolean;
+}
+
 /** Loads data that the watch stream does not carry. It reloads after every action and reconnect. */
 export function useQuery<I extends DescMessage, O extends DescMessage>(
   method: DescMethodUnary<I, O>,
   request: MessageInitShape<I>,
-  { project, refreshMs, version }: { project?: string; refreshMs?: number; version?: unknown } = {},
+  { project, refreshMs, version, skip }: QueryOptions = {},
 ) {
   const [result, setResult] = useState<{ data?: MessageShape<O>; error?: string }>({});
   const key = toBinary(method.input, create(method.input, request)).join();
   const allowed = can(method, project);
   useAbortable(
     (signal) => {
+      if (skip) return setResult({});
       if (!allowed) return setResult({ error: requirement(method) });
       const load = () =>
         call(method, request, { project, signal }).then(
@@ -46,7 +55,7 @@ export function useQuery<I extends DescMessage, O extends DescMessage>(
       const timer = setInterval(() => document.hidden || sessionEnded.value || load(), refreshMs);
       signal.addEventListener("abort", () => clearInterval(timer));
     },
-    [method, key, project, allowed, version, actionCount.value, syncCount.value],
+    [method, key, project, allowed, version, skip, actionCount.value, syncCount.value],
   );
   return result;
 }

@@ -1,6 +1,16 @@
 // These functions parse form input in the syntax of the CLI. They throw errors that are shown in the form.
 
-import { secondsPer } from "@/lib/format";
+import { secondsPer, sum } from "@/lib/format";
+
+/** An error that a form shows beside the field with the given name. */
+export class FieldError extends Error {
+  constructor(
+    readonly field: string,
+    message: string,
+  ) {
+    super(message);
+  }
+}
 
 export const lines = (text: string) =>
   text
@@ -18,6 +28,7 @@ export function match(text: string, pattern: RegExp, noun: string, want: string)
 /** Parses a size such as "1.5GiB". Empty input gives undefined. */
 export function parseSize(text: string): bigint | undefined {
   if (!text) return undefined;
+  if (text === "0") return 0n;
   const [number, unit = "B"] = match(
     text,
     /^(\d+(?:\.\d+)?) ?(?:([KMGTP])(?:iB)?|B)$/i,
@@ -29,48 +40,6 @@ export function parseSize(text: string): bigint | undefined {
 
 export function parseLabels(text: string): Record<string, string> {
   return Object.fromEntries(lines(text).map((line) => match(line, /^([^=]+)=(.*)$/, "label", "KEY=VALUE")));
-}
-
-/** Returns the numbers in a range such as "10-12". */
-function expandRange(text: string): number[] {
-  const [first, last = first] = match(text, /^(\d{1,5})(?:-(\d{1,5}))?$/, "range", "FIRST[-LAST]");
-  if (Number(last) < Number(first)) throw new Error(`Invalid range "${text}" (want ascending numbers).`);
-  return Array.from({ length: Number(last) - Number(first) + 1 }, (_, i) => Number(first) + i);
-}
-
-export function parsePublishedPorts(text: string) {
-  return lines(text).flatMap((line) => {
-    const [ipv6, ipv4, host, guest, protocol, preserve] = match(
-      line,
-      /^(?:\[(.+)\]:|([\d.]+):)?([\d-]+):([\d-]+)(?:\/(tcp|udp))?(,preserve-client-ip)?$/,
-      "port",
-      "[IP:]HOST_PORT:PORT[/udp][,preserve-client-ip]",
-    );
-    const [from, to] = [expandRange(host), expandRange(guest)];
-    if (from.length !== to.length) throw new Error(`Invalid port "${line}" (want two ranges of the same length).`);
-    const options = { address: ipv6 || ipv4 || "", udp: protocol === "udp", preserveClientIp: Boolean(preserve) };
-    return from.map((clusterPort, i) => ({ clusterPort, guestPort: to[i], ...options }));
-  });
-}
-
-/** Parses the options of --network, except for ip= and mac=. */
-export function parseNicOptions(text: string) {
-  const options = commaList(text).map((option) =>
-    match(
-      option,
-      /^(?:(alias|allow-ip|allow-mac|trunk)=(.+)|no-anti-spoofing)$/,
-      "option",
-      "alias=NAME, allow-ip=IP, allow-mac=MAC, trunk=VLAN or no-anti-spoofing",
-    ),
-  );
-  const values = (name: string) => options.filter(([key]) => key === name).map(([, value]) => value);
-  return {
-    aliases: values("alias"),
-    allowedIps: values("allow-ip"),
-    allowedMacs: values("allow-mac"),
-    trunkVlans: values("trunk").flatMap(expandRange),
-    noAntiSpoofing: commaList(text).includes("no-anti-spoofing"),
-  };
 }
 
 /** Returns the enum value with a name such as "low-ports", or the unspecified value for an empty name. */
@@ -85,12 +54,14 @@ export function removedKeys(before: string[], after: string): string[] {
   return before.map(key).filter((k) => !kept.has(k));
 }
 
-/** Parses a duration such as "30s" or "7d". Empty input gives undefined. */
-export function parseDuration(text: string) {
-  if (!text) return undefined;
-  const [amount, unit] = match(text, /^(\d+)([smhd])$/, "duration", "a number and a unit, such as 30s, 2m or 1h");
-  return { seconds: BigInt(amount) * secondsPer[unit] };
+/** Parses a duration such as "1m30s" or "7d". */
+export function parseSeconds(text: string): number {
+  match(text, /^(\d+(\.\d+)?(ms|[smhd]))+$/, "duration", "a number and a unit, such as 30s, 2m or 1h");
+  return sum([...text.matchAll(/([\d.]+)([a-z]+)/g)], ([, amount, unit]) => Number(amount) * secondsPer[unit]);
 }
+
+/** Parses a duration in whole seconds. Empty input gives undefined. */
+export const parseDuration = (text: string) => (text ? { seconds: BigInt(Math.ceil(parseSeconds(text))) } : undefined);
 
 /** Parses a time in the browser's time zone, or in RFC 3339 format. */
 export function parseTime(text: string): Date {

@@ -5,6 +5,12 @@ import { compare, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { Badge, Failure, Time } from "@/ui/display";
 import { Card, Empty } from "@/ui/layout";
+import { LinkedText, type Ref, ResourceLink, workloadOf } from "@/ui/links";
+
+/** Returns the object that an event is about. The event of an instance links to its app. */
+export function subjectOf({ kind, subjectId, subjectName: name, project }: ClusterEvent): Ref {
+  return (kind === "instance" && workloadOf(subjectId)) || { kind, name, project };
+}
 
 export function EventFeed({ events }: { events: ClusterEvent[] }) {
   if (!events.length) return <Empty>No events.</Empty>;
@@ -14,8 +20,11 @@ export function EventFeed({ events }: { events: ClusterEvent[] }) {
         <li key={e.id}>
           <span>
             {e.severity > Severity.INFO && <Badge state={enumName(Severity, e.severity)} />}{" "}
-            <span class="muted">{e.kind}</span> <strong>{e.subjectName}: </strong>
-            {e.message}
+            <span class="muted">{e.kind}</span>{" "}
+            <strong>
+              <ResourceLink {...subjectOf(e)} />:{" "}
+            </strong>
+            <LinkedText text={e.message} project={e.project} />
           </span>
           <small>
             <Time at={e.time} />

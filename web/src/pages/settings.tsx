@@ -1,44 +1,90 @@
+import { fromJson, toJson } from "@bufbuild/protobuf";
+import { call } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { clusterStatus, serverName } from "@/api/store";
-import { type Notifier } from "@/gen/argon/v1/notifier_service_pb";
-import { action, on, type Values } from "@/lib/action";
+import { SettingsSchema } from "@/gen/argon/v1/cluster_pb";
+import { action, type Action, changedFields, on, type Values } from "@/lib/action";
 import { useQuery } from "@/lib/hooks";
-import { commaList } from "@/lib/parse";
+import { lines } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
-import { DevicePools } from "@/pages/servers/devices";
+import { leavesOf, toJsonObject } from "@/lib/schema";
+import { type Design, loadSources, schemaFields } from "@/lib/schema-form";
+import { Maintenance } from "@/pages/maintenance";
+import { factsOf, type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
 import { Facts, Failure, Notices, serverLink, Time } from "@/ui/display";
-import { Card, Page } from "@/ui/layout";
-import { Table } from "@/ui/table";
+import { Card, Page, Tabs } from "@/ui/layout";
+import { Review } from "@/ui/review";
 
-function ConsoleAddress() {
-  const { settings, console: status } = clusterStatus.value?.cluster ?? {};
-  const command = () => ["cluster", "set"];
-  const edit = action(rpc.cluster.setCluster, {
-    label: "Edit address",
+const otherFlags = {
+  voterGrace: "voter-grace",
+  scrubInterval: "scrub-interval",
+  memoryOvercommitPercent: "memory-overcommit",
+  maxUnpackedImageBytes: "max-unpacked-image",
+  balanceHours: "balance-hours",
+  balanceBytesPerSecond: "balance-rate",
+  balanceLinkMoves: "balance-link-moves",
+  cpuLevel: "cpu",
+  cpuModel: "cpu",
+  acmeCaPem: "acme-ca",
+  acmeHttpPort: "acme-http-port",
+};
+
+const settingsDesign: Design = {
+  consoleName: { label: "DNS name of the console", flag: "console-name" },
+  consoleIp: { flag: "console-ip", danger: "Open connections to the former address end." },
+  acmeDirectory: { flag: "acme-directory", danger: "Setting a URL accepts the CA's terms of service." },
+  acmeEmail: { flag: "acme-email" },
+  lease: { section: "Availability and capacity", flag: "lease" },
+  replicaGrace: { flag: "replica-grace" },
+  cpuOvercommit: { flag: "cpu-overcommit" },
+  balance: { label: "Rebalancing", flag: "balance" },
+  defaultStore: { flag: "default-store" },
+  importAllow: { label: "Private hosts for imports", flag: "import-allow" },
+  ...Object.fromEntries(Object.entries(otherFlags).map(([path, flag]) => [path, { flag, group: "General" }])),
+};
+
+function editSettings(): Action {
+  const leaves = leavesOf(SettingsSchema);
+  const parse = (v: Values) => fromJson(SettingsSchema, toJsonObject(leaves, v));
+  const base = action(rpc.cluster.setCluster, {
+    label: "Edit",
+    title: "Edit the cluster's settings",
     edit: true,
-    command,
-    fields: {
-      console_name: { label: "DNS name", flag: "console-name", value: settings?.consoleName },
-      console_ip: { label: "Floating IP", flag: "console-ip", value: settings?.consoleIp },
-      acme_directory: {
-        label: "ACME directory URL",
-        flag: "acme-directory",
-        value: settings?.acmeDirectory,
-        hint: "Setting a URL accepts the CA's terms of service.",
-      },
-      acme_email: { label: "ACME contact", flag: "acme-email", value: settings?.acmeEmail },
-    },
+    command: () => ["cluster", "set"],
     request: (v, { changed }) => ({
-      settings: {
-        consoleName: v.console_name,
-        consoleIp: v.console_ip,
-        acmeDirectory: v.acme_directory,
-        acmeEmail: v.acme_email,
-      },
-      updateMask: { paths: changed },
+      settings: parse(Object.fromEntries(changed.map((path) => [path, v[path]]))),
+      updateMask: { paths: leaves.filter(({ path }) => changed.includes(path)).map(({ field }) => field.name) },
     }),
   });
+  async function load(): Promise<Action> {
+    const [{ cluster }, sources] = await Promise.all([call(rpc.cluster.status, {}), loadSources(SettingsSchema)]);
+    const fields = schemaFields(leaves, toJson(SettingsSchema, cluster!.settings!), settingsDesign, sources);
+    return {
+      ...base,
+      fields,
+      script: (v) =>
+        changedFields(fields, v).every((path) => fields[path].flag)
+          ? undefined
+          : "argon cluster set --help # lists the flags",
+      review: async (v) => parse(v) && <Review fields={fields} values={v} />,
+    };
+  }
+  return { ...base, load };
+}
+
+function ClusterSettings() {
+  const settings = clusterStatus.value?.cluster?.settings;
+  return (
+    <Card title="Cluster" actions={[editSettings()]}>
+      {settings && <Facts of={factsOf(SettingsSchema, toJson(SettingsSchema, settings))} />}
+    </Card>
+  );
+}
+
+function ConsoleAddress() {
+  const status = clusterStatus.value?.cluster?.console;
+  const command = () => ["cluster", "set"];
   const upload = action(rpc.cluster.setConsoleCertificate, {
     label: "Install certificate",
     command,
@@ -49,12 +95,10 @@ function ConsoleAddress() {
     request: (v) => ({ certificatePem: v.chain, keyPem: v.key }),
   });
   return (
-    <Card title="Console" actions={[edit, upload]}>
+    <Card title="Console" actions={[upload]}>
       <Notices items={[status?.ipProblem, status?.certificateProblem]} />
       <Facts
         of={{
-          "DNS name": settings?.consoleName,
-          "Floating IP": settings?.consoleIp,
           "Served by": serverLink(serverName(status?.serverId)),
           "Certificate issuer": status?.certificateIssuer || "Cluster CA",
           "Certificate expires": <Time at={status?.certificateExpires} />,
@@ -76,13 +120,20 @@ function SingleSignOn() {
       id: { label: "Client ID", flag: "client-id", required: true, value: provider?.clientId },
       secret: { label: "Client secret", type: "password", placeholder: provider && "Unchanged" },
       claim: { label: "Groups claim", flag: "groups-claim", placeholder: "groups", value: provider?.groupsClaim },
+      username: {
+        label: "User name claim",
+        flag: "username-claim",
+        placeholder: "Automatic",
+        value: provider?.usernameClaim,
+      },
+      scopes: { label: "Scopes", type: "list", flag: "scope", value: provider?.scopes },
       ca: { label: "CA certificates (PEM)", type: "document", flag: "ca-file", value: provider?.caPem },
     },
     request: (v) => ({
       clientSecret: v.secret,
       provider: {
-        scopes: provider?.scopes,
-        usernameClaim: provider?.usernameClaim,
+        scopes: lines(v.scopes),
+        usernameClaim: v.username,
         issuer: v.issuer,
         clientId: v.id,
         groupsClaim: v.claim,
@@ -105,62 +156,58 @@ function SingleSignOn() {
   );
 }
 
-const byEmail = (v: Values) => v.kind === "email";
+const byEmail = (v: Values) => v.type === "email";
 
-const notifiers = resourceKind("notifier", {
-  command: "notifier",
-  createFlags: (v) => (v.secret ? ["--secret-file", "FILE"] : []),
-  fields: () => ({
-    kind: { label: "Type", required: true, options: ["webhook", "email"] },
-    url: { label: "URL", flag: "webhook", required: true, when: (v) => !byEmail(v) },
-    smtp: { label: "SMTP server", flag: "smtp", placeholder: "HOST:PORT", required: true, when: byEmail },
-    from: { label: "Sender", flag: "from", required: true, when: byEmail },
-    to: { label: "Recipients", flag: "to", required: true, when: byEmail },
-    user: { label: "SMTP user", flag: "smtp-user", when: byEmail },
-    secret: { label: "Password or bearer token", type: "password" },
+export const notifiers: Kind<"notifier"> = {
+  ...resourceKind("notifier", {
+    command: "notifier",
+    list: "/settings/notifiers",
+    fields: (notifier) => ({
+      type: {
+        extra: true,
+        label: "Type",
+        required: true,
+        options: ["webhook", "email"],
+        value: notifier?.spec?.smtpServer ? "email" : "webhook",
+      },
+      webhookUrl: { label: "URL", type: undefined, required: true, when: (v) => !byEmail(v) },
+      smtpServer: { flag: "smtp", required: true, when: byEmail },
+      from: { label: "Sender", flag: "from", required: true, when: byEmail },
+      to: { label: "Recipients", flag: "to", required: true, when: byEmail },
+      smtpUser: { flag: "smtp-user", when: byEmail },
+      secret: { label: "Password or bearer token" },
+    }),
   }),
-  spec: (v) => ({
-    webhookUrl: v.url,
-    smtpServer: v.smtp,
-    smtpUser: v.user,
-    from: v.from,
-    to: commaList(v.to),
-    secret: v.secret || undefined,
-  }),
-});
+  actions: (n) => [
+    action(rpc.notifier.testNotifier, { ...on(n.meta!, "Send test message", "notifier test"), immediate: true }),
+    notifiers.edit(n),
+    notifiers.remove(n, "Warnings are no longer sent to this destination."),
+  ],
+};
 
-function Notifiers() {
-  const { rows, error } = notifiers.useList(15_000);
-  return (
-    <Card title="Notifiers" actions={[notifiers.create("Create notifier")]}>
-      <Failure error={error} />
-      <Table<Notifier>
-        label="notifiers"
-        rows={rows}
-        columns={[
-          col.text("Name", (n) => n.meta?.name),
-          col.text("Destination", (n) => n.status?.webhook || n.spec?.to.join(", ")),
-          col.text("Open incidents", (n) => n.status?.openIncidents.length),
-          col.time("Last sent", (n) => n.status?.lastSent),
-          col.text("Problem", (n) => n.status?.problem),
-        ]}
-        menu={(n) => [
-          n.meta &&
-            action(rpc.notifier.testNotifier, { ...on(n.meta, "Send test message", "notifier test"), immediate: true }),
-          notifiers.remove(n, "Warnings are no longer sent to this destination."),
-        ]}
-      />
-    </Card>
-  );
-}
+const Notifiers = () => (
+  <ResourceList<"notifier">
+    kind={notifiers}
+    columns={[
+      col.text("Destination", (n) => n.status?.webhook || n.spec?.to.join(", ")),
+      col.text("Open incidents", (n) => n.status?.openIncidents.length),
+      col.time("Last sent", (n) => n.status?.lastSent),
+      col.text("Problem", (n) => n.status?.problem),
+    ]}
+  />
+);
 
 export function SettingsPage() {
-  return (
-    <Page title="Settings">
+  const general = (
+    <>
+      <ClusterSettings />
       <ConsoleAddress />
       <SingleSignOn />
-      <Notifiers />
-      <DevicePools />
+    </>
+  );
+  return (
+    <Page title="Settings">
+      <Tabs base="/settings" tabs={{ General: general, Notifiers: <Notifiers />, Maintenance: <Maintenance /> }} />
     </Page>
   );
 }

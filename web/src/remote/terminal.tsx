@@ -83,16 +83,23 @@ export function SerialConsole({ machine }: { machine: Live<"machine"> }) {
   return <RemoteFrame status={status}>{view}</RemoteFrame>;
 }
 
-export function AppShell({ app, instance, command }: { app: Named; instance: number; command: string[] }) {
+interface ShellProps {
+  method: typeof rpc.app.execInApp;
+  workload: Named;
+  instance: number;
+  command: string[];
+}
+
+export function Shell({ method, workload, instance, command }: ShellProps) {
   const { terminal, view } = useTerminal();
   const [status, setStatus] = useState("Connecting…");
   useEffect(() => {
-    const socket = openSocket(rpc.app.execInApp, app.project, ({ output, errorOutput, ended, code }) => {
+    const socket = openSocket(method, workload.project, ({ output, errorOutput, ended, code }) => {
       terminal.write(concat(output, errorOutput));
       setStatus(ended ? `Exited with status ${code}` : "Connected");
     });
     socket.send({
-      start: { name: app.name, instance, command, terminal: true, rows: terminal.rows, columns: terminal.cols },
+      start: { name: workload.name, instance, command, terminal: true, rows: terminal.rows, columns: terminal.cols },
     });
     terminal.onData((text) => socket.send({ input: encoder.encode(text) }));
     terminal.onResize(({ rows, cols }) => socket.send({ rows, columns: cols }));

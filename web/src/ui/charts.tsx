@@ -1,10 +1,11 @@
 import { type Duration } from "@bufbuild/protobuf/wkt";
+import { useMemo } from "preact/hooks";
 import { rpc } from "@/api/rpc";
 import { type Named } from "@/api/store";
 import { type Sample } from "@/gen/argon/v1/metrics_service_pb";
 import { bytes } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
-import { param } from "@/lib/router";
+import { currentProject, param } from "@/lib/router";
 import { Failure, ParamSelect } from "@/ui/display";
 import { Card, Empty, lazy } from "@/ui/layout";
 import { type Metric } from "@/ui/plot";
@@ -69,4 +70,10 @@ export function WorkloadCharts({ of: { name, project } }: { of: Named }) {
 
 export function ServerCharts({ name }: { name: string }) {
   return <Charts {...useQuery(rpc.metrics.getServerMetrics, { name, range: range() }, { refreshMs })} />;
+}
+
+/** Returns the latest samples of servers and workloads, by ID. */
+export function useUsage(request: { serversOnly?: boolean }) {
+  const { data } = useQuery(rpc.metrics.listUsage, request, { project: currentProject.value, refreshMs });
+  return useMemo(() => new Map(data?.usage.map((u) => [u.id, u.sample])), [data]);
 }

@@ -3,6 +3,7 @@ import { live, type Named } from "@/api/store";
 import { type Amount, bytes } from "@/lib/format";
 import { currentProject } from "@/lib/router";
 import { Badge, Link, Meter, serverLink, Tags, Time } from "@/ui/display";
+import { Links, type Ref } from "@/ui/links";
 import { type Column } from "@/ui/table";
 
 /** Constructors for the common kinds of table column. */
@@ -14,7 +15,7 @@ export const col = {
     cell: (row) => <strong>{path ? <Link to={path(row)}>{row.name}</Link> : row.name}</strong>,
   }),
   /** The project is shown only if the list spans several projects. */
-  project: <Row extends { project: string }>(value = (row: Row) => row.project): Column<Row> | false =>
+  project: <Row,>(value = (row: Row) => (row as Named).project): Column<Row> | false =>
     !currentProject.value && live.project.all.length > 1 && { title: "Project", width: 100, value },
   state: <Row,>(value: (row: Row) => string, title = "State"): Column<Row> => ({
     title,
@@ -44,6 +45,15 @@ export const col = {
     value,
     width: 100,
     cell: (row) => serverLink(value(row)),
+  }),
+  link: <Row,>(title: string, to: (row: Row) => Ref | Ref[] | undefined): Column<Row> => ({
+    title,
+    value: (row) =>
+      [to(row) ?? []]
+        .flat()
+        .map((ref) => ref.name)
+        .join(" "),
+    cell: (row) => [to(row) ?? []].flat().length > 0 && <Links to={[to(row)!].flat()} />,
   }),
   meter: <Row,>(
     title: string,

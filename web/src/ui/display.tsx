@@ -1,6 +1,6 @@
 import { type Timestamp, timestampDate } from "@bufbuild/protobuf/wkt";
 import { signal } from "@preact/signals";
-import { type ComponentChildren } from "preact";
+import { type ComponentChildren, type VNode } from "preact";
 import { type Choice, choices } from "@/lib/action";
 import { type Amount, bytes, relative } from "@/lib/format";
 import { href, param, setParam } from "@/lib/router";
@@ -29,7 +29,7 @@ export const orDash = (content: ComponentChildren) =>
 
 export function Meter({
   label,
-  used = 0,
+  used,
   total,
   format = bytes,
 }: {
@@ -38,6 +38,7 @@ export function Meter({
   total?: Amount;
   format?: (n: Amount) => string;
 }) {
+  if (used === undefined) return <>{orDash(total !== undefined && format(total))}</>;
   if (total === undefined) return <>{format(used)}</>;
   const share = Math.min(1, Number(used) / Number(total) || 0);
   return (
@@ -88,15 +89,22 @@ export const Bullets = ({ items }: { items: string[] }) => (
   </ul>
 );
 
+/** Shows the facts that are not empty. */
 export function Facts({ of }: { of: Record<string, ComponentChildren> }) {
+  const isEmpty = (value: ComponentChildren) => {
+    const { type, props } = (value ?? {}) as VNode<{ items?: unknown[]; at?: unknown }>;
+    return (!value && value !== 0) || (type === Tags && !props.items?.length) || (type === Time && !props.at);
+  };
   return (
     <dl class="facts">
-      {Object.entries(of).map(([term, value]) => (
-        <div>
-          <dt>{term}</dt>
-          <dd>{orDash(value)}</dd>
-        </div>
-      ))}
+      {Object.entries(of)
+        .filter(([, value]) => !isEmpty(value))
+        .map(([term, value]) => (
+          <div key={term}>
+            <dt>{term}</dt>
+            <dd>{value}</dd>
+          </div>
+        ))}
     </dl>
   );
 }

@@ -1,17 +1,19 @@
-import { useId } from "preact/hooks";
-import { choices, type Field } from "@/lib/action";
+import { useId, useState } from "preact/hooks";
+import { choices, type Field, type Values } from "@/lib/action";
 import { lines } from "@/lib/parse";
+import { formatRow } from "@/lib/schema";
 
 interface Props {
   field: Field;
   value: string;
   project: string;
+  error?: string;
   set(value: string, files?: File[]): void;
 }
 
-function Control({ field, value, project, set, id }: Props & { id: string }) {
+function Control({ field, value, project, error, set, id }: Props & { id: string }) {
   const { type, required, placeholder, suggestions } = field;
-  const common = { id, required, "aria-describedby": field.hint && `${id}-hint` };
+  const common = { id, required, "aria-describedby": `${id}-hint`, "aria-invalid": !!error };
   const onInput = (event: { currentTarget: { value: string } }) => set(event.currentTarget.value);
   const text = { ...common, value, onInput, placeholder, spellcheck: false, autocapitalize: "off" as const };
   if (field.options)
@@ -39,6 +41,7 @@ function Control({ field, value, project, set, id }: Props & { id: string }) {
         <input
           {...common}
           type="file"
+          multiple={field.multiple}
           ref={(input) => void input?.toggleAttribute("webkitdirectory", type === "directory")}
           onChange={({ currentTarget }) => {
             const files = Array.from(currentTarget.files ?? []);
@@ -48,7 +51,7 @@ function Control({ field, value, project, set, id }: Props & { id: string }) {
       );
     case "list":
     case "document":
-      return <textarea {...text} rows={2} />;
+      return <textarea {...text} rows={Math.min(8, value.split("\n").length + 1)} />;
     case "number":
       return <input {...text} type="number" min={field.min ?? 1} />;
     case "password":
@@ -87,27 +90,135 @@ function CheckboxGroup({ field, value, project, set }: Props) {
   );
 }
 
-export function FormField(props: Props) {
-  const { field, value, set } = props;
+/** Unfolds the groups around a message, and scrolls to it. */
+function reveal(message: Element | null) {
+  for (let at = message?.parentElement; at; at = at.parentElement) if (at instanceof HTMLDetailsElement) at.open = true;
+  message?.scrollIntoView({ block: "center" });
+}
+
+export function FormField({ name, ...props }: Props & { name?: string }) {
+  const { field, value, error, project, set } = props;
   const id = useId();
-  const hint = field.hint && <small id={`${id}-hint`}>{field.hint}</small>;
-  const group = field.render?.(value, set) ?? (field.type === "list" && field.options && <CheckboxGroup {...props} />);
+  const notes = (
+    <small id={`${id}-hint`}>
+      {error && (
+        <strong ref={reveal} key={error} class="error" role="alert">
+          {error}
+        </strong>
+      )}
+      {field.hint}
+    </small>
+  );
+  const group =
+    field.render?.(value, set, project) ?? (field.type === "list" && field.options && <CheckboxGroup {...props} />);
   return (
     <>
       {field.section && <h3>{field.section}</h3>}
       {group ? (
-        <fieldset class="field">
+        <fieldset class="field" data-field={name}>
           <legend>{field.label}</legend>
           {group}
-          {hint}
+          {notes}
         </fieldset>
       ) : (
-        <div class={`field ${field.type ?? ""}`}>
+        <div class={`field ${field.type ?? ""}`} data-field={name}>
           <label for={id}>{field.label}</label>
           <Control {...props} id={id} />
-          {hint}
+          {notes}
         </div>
       )}
+    </>
+  );
+}
+
+interface FieldsProps {
+  fields: Record<string, Field>;
+  values: Values;
+  project: string;
+  errors?: Values;
+  set(name: string, value: string, files?: File[]): void;
+}
+
+/** More folded fields than this are grouped, and can be searched. */
+const maxUngrouped = 12;
+
+/** Shows the fields that apply. Those in a group are folded. */
+export function Fields({ fields, values, project, errors = {}, set }: FieldsProps) {
+  const [query, setQuery] = useState("");
+  const shown = Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
+  const grid = (names: string[]) =>
+    names.length > 0 && (
+      <div class="fields">
+        {names.map((name) => (
+          <FormField
+            key={name}
+            {...{ name, field: fields[name], value: values[name], project, error: errors[name] }}
+            set={(value, files) => set(name, value, files)}
+          />
+        ))}
+      </div>
+    );
+  const folded = shown.filter((name) => fields[name].group);
+  const matches = (name: string) =>
+    errors[name] || `${name} ${fields[name].label} ${fields[name].hint}`.toLowerCase().includes(query.toLowerCase());
+  const groups = () => (
+    <div class="stack">
+      <input
+        type="search"
+        aria-label="Find a setting"
+        placeholder="Find a setting"
+        value={query}
+        onInput={(e) => setQuery(e.currentTarget.value)}
+        onKeyDown={(e) => e.key === "Enter" && e.preventDefault()}
+      />
+      {[...Map.groupBy(folded.filter(matches), (name) => fields[name].group)].map(([group, names]) => (
+        <details key={group} open={!!query}>
+          <summary>{group}</summary>
+          {grid(names)}
+        </details>
+      ))}
+    </div>
+  );
+  return (
+    <>
+      {grid(shown.filter((name) => !fields[name].group))}
+      {folded.length > 0 && (
+        <details class="folded">
+          <summary>More settings</summary>
+          {folded.length > maxUngrouped ? groups() : grid(folded)}
+        </details>
+      )}
+    </>
+  );
+}
+
+/** Edits a list of messages. Each line of the value holds the input of one row. */
+export function Rows({ fields, value, project, set }: Omit<Props, "field"> & { fields: Record<string, Field> }) {
+  const rows = lines(value);
+  const splice = (i: number, ...row: string[]) => set(rows.toSpliced(i, 1, ...row).join("\n"));
+  return (
+    <>
+      {rows.map((line, i) => {
+        const input: Values = JSON.parse(line);
+        return (
+          <div class="entry" role="group" aria-label={`Entry ${i + 1}`}>
+            <div class="stack">
+              <Fields
+                fields={fields}
+                project={project}
+                values={Object.fromEntries(Object.keys(fields).map((name) => [name, input[name] ?? ""]))}
+                set={(name, text) => splice(i, formatRow({ ...input, [name]: text }))}
+              />
+            </div>
+            <button type="button" onClick={() => splice(i)}>
+              Remove
+            </button>
+          </div>
+        );
+      })}
+      <button type="button" class="add" onClick={() => splice(rows.length, "{}")}>
+        Add
+      </button>
     </>
   );
 }

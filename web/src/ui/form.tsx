@@ -1,13 +1,25 @@
 import { type ComponentChildren } from "preact";
-import { useRef, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { errorDetail, errorText, sessionEnded } from "@/api/client";
 import { can, isProjectScoped } from "@/api/session";
 import { live, names } from "@/api/store";
-import { type Action, commandLine, type Field, initialValue, resolveValues, type Values } from "@/lib/action";
+import { ErrorReason } from "@/gen/argon/v1/error_pb";
+import {
+  type Action,
+  changedFields,
+  commandLine,
+  type Field,
+  rebase,
+  resolveValues,
+  type Submission,
+  type Values,
+} from "@/lib/action";
 import { actionCount, preference } from "@/lib/hooks";
+import { FieldError } from "@/lib/parse";
 import { currentProject } from "@/lib/router";
+import { isBelow } from "@/lib/schema";
 import { Bullets, Copyable, Failure } from "@/ui/display";
-import { FormField } from "@/ui/field";
+import { Fields } from "@/ui/field";
 import { toast, toastError } from "@/ui/toast";
 
 const showCommand = preference("show-command", "on");
@@ -25,48 +37,99 @@ const reveal = (element: Element | null) => void element?.scrollIntoView({ block
 interface Outcome {
   busy?: string;
   error?: string;
+  /** The errors and notes that belong to one field, by the field's name. */
+  fieldErrors?: Values;
   losses?: string[];
+  review?: ComponentChildren;
   result?: ComponentChildren;
+}
+
+/** Puts an error beside the shown field that it is about, if there is one. */
+function locate(error: unknown, shown: string[]): Outcome {
+  if (sessionEnded.value) return { error: "Your session had ended. Submit the form again." };
+  const path =
+    error instanceof FieldError ? error.field : errorDetail(error)?.field.replace(/^(meta|spec)\.|\[.*/g, "");
+  const name = shown.find((name) => path && isBelow(path, name));
+  return name ? { fieldErrors: { [name]: errorText(error) } } : { error: errorText(error) };
+}
+
+interface FormProps {
+  action: Action;
+  onClose?(): void;
 }
 
 /**
  * The form of an action. With onClose, it closes on success or is replaced by the result.
  * Without onClose, it stays and the result appears below it.
  */
-export function Form({ action, onClose }: { action: Action; onClose?(): void }) {
+export function Form({ action, onClose }: FormProps) {
+  const [{ loaded, error }, setState] = useState<{ loaded?: Action; error?: string }>({});
+  const load = async () => {
+    const loaded = await action.load!();
+    setState({ loaded });
+    return loaded;
+  };
+  useEffect(() => void (action.load && load().catch((error) => setState({ error: errorText(error) }))), []);
+  if (!action.load) return <LoadedForm action={action} onClose={onClose} />;
+  if (loaded) return <LoadedForm action={loaded} onClose={onClose} reload={load} />;
+  return error ? <Failure error={error} /> : <p class="empty">Loading…</p>;
+}
+
+function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promise<Action> }) {
   const [input, setInput] = useState<Values>({});
   const [files, setFiles] = useState<File[]>([]);
-  const [{ busy, error, losses, result }, setOutcome] = useState<Outcome>({});
+  const [{ busy, error, fieldErrors, losses, review, result }, setOutcome] = useState<Outcome>({});
   const element = useRef<HTMLFormElement>(null);
   // The choice is fixed, so that a change of roles cannot redirect an open form to another project.
   const [projects] = useState(() => names(live.project.all).filter((name) => can(action.method, name)));
   const fields = fieldsOf(action, projects);
   const values = resolveValues(fields, input, action.project);
-  const shown = Object.entries(fields).filter(([, field]) => !field.when || field.when(values));
-  const changed = Object.keys(fields).filter((name) => values[name] !== initialValue(fields[name]));
+  const changed = changedFields(fields, values);
+  // A review applies only to the input for which it was made.
+  const reviewed = useRef(input);
+  // The dialog could not focus a form that it had yet to load.
+  useEffect(() => {
+    if (reload && onClose) element.current?.querySelector<HTMLElement>("input, select, textarea")?.focus();
+  }, []);
+  const needsReview = !!action.review && !(review && reviewed.current === input);
+
+  async function explain(error: unknown): Promise<Outcome> {
+    const detail = errorDetail(error);
+    if (detail?.losses.length) return { losses: detail.losses };
+    if (detail?.reason !== ErrorReason.CONFLICT || !action.edit || !reload) {
+      const shown = Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
+      return locate(error, shown);
+    }
+    const { merged, notes } = rebase(input, fields, (await reload()).fields!);
+    setInput(merged);
+    const author = detail.changedBy ? `by ${detail.changedBy}` : "elsewhere";
+    return { fieldErrors: notes, error: `This was changed ${author}. The form now has that change and your input.` };
+  }
+
+  async function perform(submission: Submission) {
+    if (needsReview) {
+      reviewed.current = input;
+      return setOutcome({ review: await action.review!(values, submission) });
+    }
+    const result = (await action.run(values, submission)) ?? undefined;
+    actionCount.value++;
+    setOutcome({ result });
+    if (result) return;
+    toast(`Accepted. ${action.title ?? action.label}`);
+    onClose?.();
+  }
 
   async function submit(event: Event) {
     event.preventDefault();
     if (busy) return;
-    const onProgress = (busy: string) => setOutcome({ busy });
+    const onProgress = (busy: string) => setOutcome({ busy, review });
     onProgress("Working…");
     try {
-      const result =
-        (await action.run(values, { file: files[0], files, changed, acceptedLosses: losses ?? [], onProgress })) ??
-        undefined;
-      actionCount.value++;
-      setOutcome({ result });
-      if (!result) {
-        toast(`Accepted. ${action.title ?? action.label}`);
-        onClose?.();
-      }
+      await perform({ file: files[0], files, changed, acceptedLosses: losses ?? [], onProgress });
     } catch (error) {
-      const losses = errorDetail(error)?.losses;
       if (!element.current)
         toastError(error); // The user has closed the form.
-      else if (losses?.length) setOutcome({ losses });
-      else
-        setOutcome({ error: sessionEnded.value ? "Your session had ended. Submit the form again." : errorText(error) });
+      else setOutcome(await explain(error).catch((failure) => ({ error: errorText(failure) })));
     }
   }
 
@@ -86,28 +149,24 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
       <div class="stack">
         {action.description && <div class="muted">{action.description}</div>}
         {action.danger && <div class="notice warn">{action.danger}</div>}
-        {shown.length > 0 && (
-          <div class="fields">
-            {shown.map(([name, field]) => (
-              <FormField
-                key={name}
-                field={field}
-                value={values[name]}
-                project={values.project}
-                set={(value, chosen) => {
-                  setInput((before) => ({ ...before, [name]: value }));
-                  if (chosen) setFiles(chosen);
-                }}
-              />
-            ))}
-          </div>
-        )}
+        <Fields
+          {...{ fields, values, project: values.project, errors: fieldErrors }}
+          set={(name, value, chosen) => {
+            setInput((before) => ({ ...before, [name]: value }));
+            if (chosen) setFiles(chosen);
+          }}
+        />
       </div>
       <div class="stack submit">
         <details open={!!showCommand.value} onToggle={(e) => (showCommand.value = e.currentTarget.open ? "on" : "")}>
           <summary>Equivalent command</summary>
           <Copyable text={commandLine(action, values)} />
         </details>
+        {!needsReview && review && (
+          <section ref={reveal} class="stack review" aria-label="Review" aria-live="polite">
+            {review}
+          </section>
+        )}
         <Failure error={error} />
         {losses && (
           <div class="notice bad" role="alert">
@@ -133,7 +192,7 @@ export function Form({ action, onClose }: { action: Action; onClose?(): void }) 
             aria-disabled={!!busy}
             disabled={action.edit && !changed.length}
           >
-            {action.edit ? "Save" : action.label}
+            {needsReview ? "Review" : action.edit ? "Save" : action.label}
           </button>
         </div>
       </div>

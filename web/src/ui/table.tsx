@@ -10,7 +10,7 @@ import { Empty } from "@/ui/layout";
 /** Must equal the row height in components.css. */
 const rowHeight = 40;
 const overscan = 8;
-const flexibleWidth = 140;
+const flexibleWidth = 130;
 
 export interface Column<Row> {
   title: string;

@@ -1,121 +1,117 @@
-import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { userName } from "@/api/session";
 import { live, names } from "@/api/store";
-import { type Group, type User } from "@/gen/argon/v1/access_pb";
 import { type RoleView } from "@/gen/argon/v1/access_service_pb";
+import { type ClientCertificate } from "@/gen/argon/v1/cluster_pb";
 import { AccessRole } from "@/gen/argon/v1/permission_pb";
-import { action, type Actions, type Field } from "@/lib/action";
+import { action, on } from "@/lib/action";
 import { count, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
-import { lines, parseEnum } from "@/lib/parse";
+import { parseEnum } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
 import { currentProject } from "@/lib/router";
 import { bindingName, disableTotp, setPassword } from "@/pages/access/account";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
 import { List } from "@/ui/table";
 
-/** Returns a flag for each item that is in before but not in the list field after. */
-export const removalFlags = (flag: string, before: string[] = [], after: string) =>
-  before.filter((item) => !lines(after).includes(item)).flatMap((item) => [flag, item]);
-
-const newUserFields: Record<string, Field> = {
-  name: { label: "Name", required: true },
-  password: { label: "Password", type: "password", hint: "Leave empty for a user with API tokens only." },
-};
-
-const userKind = (groups: string[]) =>
-  resourceKind("user", {
+export const users: Kind<"user"> = {
+  ...resourceKind("user", {
     command: "user",
-    fields: (spec) => ({
-      ...(!spec && newUserFields),
-      display_name: { label: "Display name", flag: "display-name", value: spec?.displayName },
-      groups: { label: "Groups", type: "list", flag: "group", options: groups, value: spec?.groups },
-      ...(spec && { disabled: { label: "Disabled", type: "checkbox", flag: "disabled", value: spec.disabled } }),
+    list: "/access/users",
+    fields: (user) => ({
+      name: { hint: "" },
+      password: { hint: "Leave empty for a user with API tokens only." },
+      displayName: { flag: "display-name" },
+      groups: { flag: "group", choose: true },
+      ...(user && { disabled: { flag: "disabled" } }),
+      roles: {},
     }),
-    createFlags: (v) => (v.password ? [] : ["--no-password"]),
-    spec: (v) => ({
-      displayName: v.display_name,
-      groups: lines(v.groups),
-      disabled: !!v.disabled,
-      password: v.password,
-    }),
-  });
-
-function userActions(user: User, users: ReturnType<typeof userKind>): Actions {
-  const { name, pin } = pinned("user", user.meta!);
-  const oidc = user.status?.oidc;
-  return [
-    users.edit(user, (v) => removalFlags("--remove-group", user.spec?.groups, v.groups)),
-    !oidc && setPassword(name, pin),
-    name !== userName() && user.status?.totpEnabled && disableTotp(name, pin),
-    users.remove(
-      user,
-      "The user's roles, sessions, API tokens and client certificates are revoked." +
-        (oidc ? " The next OIDC login creates the user again. To keep the user out, disable the user instead." : ""),
-    ),
-  ];
-}
-
-export function Users() {
-  const users = userKind(groupKind.useList().rows?.map((g) => g.meta?.name ?? "") ?? []);
-  const { rows, error } = users.useList();
-  return (
-    <List<User>
-      label="users"
-      rows={rows}
-      error={error}
-      actions={[users.create("Create user")]}
-      menu={(u) => userActions(u, users)}
-      columns={[
-        col.text("Name", (u) => u.meta?.name),
-        col.state((u) => (u.spec?.disabled ? "disabled" : "active")),
-        col.text("Display name", (u) => u.spec?.displayName),
-        col.text("Login", (u) =>
-          [u.status?.hasPassword && "password", u.status?.totpEnabled && "TOTP", u.status?.oidc && "OIDC"]
-            .filter(Boolean)
-            .join(", "),
-        ),
-        col.tags("Groups", (u) => u.status?.groups ?? []),
-        col.tags("Roles", (u) => u.status?.roles.map(bindingName) ?? []),
-      ]}
-    />
-  );
-}
-
-const oidcGroups: Field = {
-  label: "Identity provider groups",
-  type: "list",
-  flag: "oidc-group",
-  hint: "One on each line. Their members belong to this group.",
+  }),
+  actions(user) {
+    const { name, pin } = users.subject(user.meta!);
+    const oidc = user.status?.oidc;
+    return [
+      users.edit(user),
+      !oidc && setPassword(name, pin),
+      name !== userName() && user.status?.totpEnabled && disableTotp(name, pin),
+      users.remove(
+        user,
+        "The user's roles, sessions, API tokens and client certificates are revoked." +
+          (oidc ? " The next OIDC login creates the user again. To keep the user out, disable the user instead." : ""),
+      ),
+    ];
+  },
 };
 
-const groupKind = resourceKind("group", {
-  command: "group",
-  fields: (spec) => ({ oidc_groups: { ...oidcGroups, value: spec?.oidcGroups } }),
-  spec: (v) => ({ oidcGroups: lines(v.oidc_groups) }),
-});
+export const Users = () => (
+  <ResourceList<"user">
+    kind={users}
+    actions={[users.create({ command: (v) => ["user", "create", v.name || "NAME", "--no-password"] })]}
+    columns={[
+      col.state((u) => (u.spec?.disabled ? "disabled" : "active")),
+      col.text("Display name", (u) => u.spec?.displayName),
+      col.text("Login", (u) =>
+        [u.status?.hasPassword && "password", u.status?.totpEnabled && "TOTP", u.status?.oidc && "OIDC"]
+          .filter(Boolean)
+          .join(", "),
+      ),
+      col.tags("Groups", (u) => u.status?.groups ?? []),
+      col.tags("Roles", (u) => u.status?.roles.map(bindingName) ?? []),
+    ]}
+  />
+);
 
-const groupActions = (group: Group): Actions => [
-  groupKind.edit(group, (v) => removalFlags("--remove-oidc-group", group.spec?.oidcGroups, v.oidc_groups)),
-  groupKind.remove(group, `The group's roles are revoked from ${count(group.status?.members.length ?? 0, "member")}.`),
-];
+export const groups: Kind<"group"> = {
+  ...resourceKind("group", {
+    command: "group",
+    list: "/access/groups",
+    fields: () => ({
+      description: { flag: "description" },
+      oidcGroups: { label: "Identity provider groups", flag: "oidc-group" },
+      roles: {},
+    }),
+  }),
+  actions: (g) => [
+    groups.edit(g),
+    groups.remove(g, `The group's roles are revoked from ${count(g.status?.members.length ?? 0, "member")}.`),
+  ],
+};
 
-export function Groups() {
-  const { rows, error } = groupKind.useList();
-  const add = groupKind.create("Create group");
+export const Groups = () => (
+  <ResourceList<"group">
+    kind={groups}
+    columns={[
+      col.tags("Members", (g) => g.status?.members),
+      col.tags("Identity provider groups", (g) => g.spec?.oidcGroups),
+      col.tags("Roles", (g) => g.spec?.roles.map(bindingName)),
+    ]}
+  />
+);
+
+export function Certificates() {
+  const { data, error } = useQuery(rpc.cluster.listClients, {});
+  const revoke = ({ serial, client }: ClientCertificate) =>
+    action(rpc.cluster.revokeClient, {
+      ...on({ name: serial }, "Revoke", "client rm"),
+      title: `Revoke a certificate of ${client}`,
+      danger: "Every server rejects the certificate, and ends its calls.",
+      request: () => ({ client: serial }),
+    });
   return (
-    <List<Group>
-      label="groups"
-      rows={rows}
+    <List<ClientCertificate>
+      label="client certificates"
+      rows={data?.clients}
       error={error}
-      actions={[add]}
-      menu={groupActions}
+      empty="No client certificates. The command argon client create issues one, because its key must stay on the client."
+      rowKey={(c) => c.serial}
+      menu={(c) => [!c.revoked && revoke(c)]}
       columns={[
-        col.text("Name", (g) => g.meta?.name),
-        col.tags("Members", (g) => g.status?.members),
-        col.tags("Identity provider groups", (g) => g.spec?.oidcGroups),
-        col.tags("Roles", (g) => g.spec?.roles.map(bindingName)),
+        col.text("Client", (c) => c.client),
+        col.state((c) => (c.revoked ? "revoked" : "active")),
+        col.text("User", (c) => (c.metricsOnly ? "metrics only" : c.user)),
+        col.time("Created", (c) => c.created),
+        col.time("Expires", (c) => c.expires),
       ]}
     />
   );

@@ -1,7 +1,8 @@
+import { create } from "@bufbuild/protobuf";
 import { call, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { live } from "@/api/store";
-import { type ApplyStep, type ManifestFile } from "@/gen/argon/v1/apply_service_pb";
+import { type ApplyStep, type ManifestFile, ManifestFileSchema } from "@/gen/argon/v1/apply_service_pb";
 import { type Action, type Values } from "@/lib/action";
 import { lines } from "@/lib/parse";
 import { col } from "@/ui/columns";
@@ -55,12 +56,12 @@ function applyCommand(v: Values): string[] {
 }
 
 /** Runs the steps of a plan that the user has seen. */
-const applyPlan = (v: Values, files: ManifestFile[], steps: ApplyStep[]): Action => ({
+const applyPlan = (project: string, command: string[], files: ManifestFile[], steps: ApplyStep[]): Action => ({
   label: "Apply",
   method: rpc.apply.apply,
-  project: v.project,
+  project,
   description: <Bullets items={steps.map((step) => step.summary)} />,
-  command: () => applyCommand(v),
+  command: () => command,
   async run({ project }, { onProgress }) {
     const warnings = [];
     for await (const progress of stream(rpc.apply.apply, { files, steps }, { project })) {
@@ -70,6 +71,31 @@ const applyPlan = (v: Values, files: ManifestFile[], steps: ApplyStep[]): Action
     return <Report title="The changes are applied. The apps start in the background." warnings={warnings} />;
   },
 });
+
+async function plan(project: string, command: string[], files: ManifestFile[], earlier: string[] = []) {
+  const { steps, warnings } = await call(rpc.apply.planApply, { files }, { project });
+  return (
+    <>
+      <Report
+        title={steps.length ? "Review the changes." : "Nothing to change."}
+        warnings={[...earlier, ...warnings]}
+      />
+      {steps.length > 0 && <Form action={applyPlan(project, command, files, steps)} />}
+    </>
+  );
+}
+
+export const applyYaml: Action = {
+  label: "Apply YAML",
+  method: rpc.apply.planApply,
+  description: "Creates or updates resources. Omitted fields keep their values. You review the changes first.",
+  fields: { text: { label: "Documents", type: "document", required: true } },
+  command: () => ["apply", "-f", "FILE", "--dry-run"],
+  run({ project, text }) {
+    const file = create(ManifestFileSchema, { name: "input", content: new TextEncoder().encode(text) });
+    return plan(project, ["apply", "-f", "FILE"], [file]);
+  },
+};
 
 const loadProject: Action = {
   label: "Load Compose project",
@@ -108,17 +134,7 @@ const loadProject: Action = {
       },
       { project },
     );
-    const files = [converted.manifest!];
-    const { steps, warnings } = await call(rpc.apply.planApply, { files }, { project });
-    return (
-      <>
-        <Report
-          title={steps.length ? "Review the changes." : "Nothing to change."}
-          warnings={[...converted.warnings, ...warnings]}
-        />
-        {steps.length > 0 && <Form action={applyPlan(v, files, steps)} />}
-      </>
-    );
+    return plan(project, applyCommand(v), [converted.manifest!], converted.warnings);
   },
 };
 

@@ -1,5 +1,5 @@
 import { timestampDate } from "@bufbuild/protobuf/wkt";
-import { useMemo, useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
@@ -7,53 +7,53 @@ import { live, type Live, type Named } from "@/api/store";
 import { type AppRevision } from "@/gen/argon/v1/app_pb";
 import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { type Choice } from "@/lib/action";
-import { bytes, count } from "@/lib/format";
+import { count } from "@/lib/format";
 import { param, pathOf } from "@/lib/router";
 import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
-import { dependencyName, probeName } from "@/pages/apps/lifecycle";
 import { appState, rollbackNotice } from "@/pages/apps/list";
-import { runtimeFacts } from "@/pages/apps/options";
 import { ObjectEvents } from "@/pages/events";
+import { Exec } from "@/pages/exec";
 import { machineAddresses, machineState } from "@/pages/machines/actions";
 import { portNames } from "@/pages/machines/detail";
+import { Configuration, UsedBy, Yaml } from "@/pages/resource";
 import { WorkloadCharts } from "@/ui/charts";
 import { col } from "@/ui/columns";
 import { Facts, Notices, ParamSelect, ProgressBar, Tags, Time } from "@/ui/display";
-import { Card, Empty, lazy, NotFound, Page, Tabs } from "@/ui/layout";
+import { Card, NotFound, Page, Tabs } from "@/ui/layout";
+import { Links } from "@/ui/links";
 import { Log, type LogSource } from "@/ui/log";
 import { Table } from "@/ui/table";
-
-const AppShell = lazy(async () => (await import("@/remote/terminal")).AppShell);
 
 interface Props {
   app: Live<"app">;
 }
 
 function Instances({ app }: Props) {
+  const { project, status } = app;
   const { spec } = app.record;
+  const routes = live.route.in(project).filter((r) => r.record.spec?.app === app.name);
+  const volumes = status.instances.flatMap((i) => i.status?.volumeNames ?? []);
+  const dependents = live.app.in(project).filter((a) => a.record.spec?.dependsOn.some((d) => d.app === app.name));
   return (
     <>
-      <Card title="Details">
+      <Card title="Status">
         <Facts
           of={{
-            Image: app.status.image,
-            Project: app.project,
-            Revision: app.status.revision,
-            "Memory limit": bytes(spec?.template?.memoryBytes),
-            "Depends on": <Tags items={spec?.dependsOn.map(dependencyName) ?? []} />,
-            Shares: <Tags items={spec?.template?.shares.map((m) => `${m.name || m.external}:${m.path}`) ?? []} />,
+            Image: status.image,
+            Project: project,
+            Revision: status.revision,
+            "Last update": <Time at={app.meta.lastChange?.time} />,
             ...(spec?.job
               ? {
-                  Tasks: `${app.status.done} done, ${app.status.failed} failed`,
-                  "Last run": <Time at={app.status.runStarted} />,
-                  "Next run": <Time at={app.status.nextRun} />,
+                  Tasks: `${status.done} done, ${status.failed} failed`,
+                  "Last run": <Time at={status.runStarted} />,
+                  "Next run": <Time at={status.nextRun} />,
                 }
-              : {
-                  Healthy: `${app.status.healthy} of ${app.status.desiredInstances}`,
-                  "Health check": probeName(app.record),
-                  "Published ports": <Tags items={portNames(spec?.template?.ports)} />,
-                }),
-            ...runtimeFacts(spec?.template?.container),
+              : { Healthy: `${status.healthy} of ${status.desiredInstances}` }),
+            "Health check": status.usesImageHealthCheck && "The image's HEALTHCHECK",
+            "Published ports": <Tags items={portNames(spec?.template?.ports)} />,
+            Routes: routes.length > 0 && <Links to={routes.map(({ name }) => ({ kind: "route", name, project }))} />,
+            Volumes: volumes.length > 0 && <Links to={volumes.map((name) => ({ kind: "volume", name, project }))} />,
           }}
         />
       </Card>
@@ -71,6 +71,8 @@ function Instances({ app }: Props) {
           col.text("Last failure", (i) => i.status?.lastFailure),
         ]}
       />
+      <Configuration field="app" record={app.record} omit={["template.ports", "template.container.imageId"]} />
+      <UsedBy field="app" record={app.record} also={dependents.map(({ name }) => ({ kind: "app", name, project }))} />
       <WorkloadCharts of={app} />
     </>
   );
@@ -117,31 +119,6 @@ function Logs({ app }: Props) {
   );
 }
 
-function Exec({ app }: Props) {
-  const [command, setCommand] = useState("/bin/sh");
-  const [attempt, setAttempt] = useState(0);
-  return (
-    <>
-      <form
-        class="row"
-        onSubmit={(e) => {
-          e.preventDefault();
-          setAttempt(attempt + 1);
-        }}
-      >
-        <InstanceSelect app={app} any="Any instance" />
-        <input aria-label="Command" required value={command} onInput={(e) => setCommand(e.currentTarget.value)} />
-        <button class="primary">Connect</button>
-      </form>
-      {attempt ? (
-        <AppShell key={attempt} app={app} instance={Number(param("instance"))} command={command.trim().split(/\s+/)} />
-      ) : (
-        <Empty>The command runs in a terminal inside the instance. The audit log records the session.</Empty>
-      )}
-    </>
-  );
-}
-
 function Revisions({ app }: Props) {
   return (
     <Table<AppRevision>
@@ -183,8 +160,13 @@ export function AppPage({ project, name }: { project: string; name: string }) {
         tabs={{
           Instances: <Instances app={app} />,
           Logs: can(rpc.app.readAppLog, project) && <Logs app={app} />,
-          Shell: can(rpc.app.execInApp, project) && <Exec app={app} />,
+          Shell: can(rpc.app.execInApp, project) && (
+            <Exec method={rpc.app.execInApp} workload={app}>
+              <InstanceSelect app={app} any="Any instance" />
+            </Exec>
+          ),
           Revisions: <Revisions app={app} />,
+          YAML: <Yaml field="app" record={app.record} />,
           Events: <ObjectEvents kind="app" name={name} project={project} />,
         }}
       />

@@ -1,10 +1,12 @@
 import { type Live, live } from "@/api/store";
 import { DesiredState } from "@/gen/argon/v1/machine_pb";
+import { type Secret } from "@/gen/argon/v1/secret_pb";
 import { resourceKind } from "@/lib/resource";
 import { pathOf } from "@/lib/router";
-import { appActions, appMenu, runApp } from "@/pages/apps/actions";
+import { appActions, appMenu, createBus, runApp } from "@/pages/apps/actions";
 import { ComposeProjects } from "@/pages/apps/compose";
 import { portNames } from "@/pages/machines/detail";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
 import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
@@ -30,7 +32,7 @@ function Apps({ jobs }: { jobs: boolean }) {
     <List<Live<"app">>
       label={jobs ? "jobs" : "apps"}
       rows={live.app.visible.filter((a) => !!a.record.spec?.job === jobs)}
-      actions={[runApp(jobs)]}
+      actions={[!jobs && createBus(), runApp(jobs)]}
       menu={(a) => [...appActions(a), ...appMenu(a)]}
       columns={[
         col.name((a) => pathOf("apps", a)),
@@ -52,34 +54,28 @@ function Apps({ jobs }: { jobs: boolean }) {
   );
 }
 
-const secretKind = resourceKind("secret", {
-  command: "secret",
-  createWords: (v) => ["set", v.name || "NAME"],
-  fields: (spec) => ({
-    value: {
-      label: "Value",
-      type: "document",
-      flag: "file",
-      required: true,
-      hint: spec && "The instances that use the secret are replaced.",
-    },
+export const secrets: Kind<"secret"> = {
+  ...resourceKind("secret", {
+    command: "secret",
+    list: "/apps/secrets",
+    fields: (secret) => ({
+      value: { flag: "file", required: true, hint: "", danger: secret && "The former value is lost." },
+    }),
   }),
-  spec: (v) => ({ value: new TextEncoder().encode(v.value) }),
-});
+  actions: (s) => [secrets.edit(s), secrets.remove(s, "The secret's value is lost.")],
+};
 
 function Secrets() {
+  const users = (kind: string, s: Secret, names: string[] = []) =>
+    names.map((name) => ({ kind, name, project: s.meta?.project }));
   return (
-    <List<Live<"secret">>
-      label="secrets"
-      rows={live.secret.visible}
-      actions={[secretKind.create("Create secret")]}
+    <ResourceList<"secret">
+      kind={secrets}
+      actions={[secrets.create({ command: (v) => ["secret", "set", v.name || "NAME"] })]}
       columns={[
-        col.name(),
-        col.project(),
-        col.tags("Used by", (s) => s.status.apps.concat(s.status.machines)),
-        col.time("Changed", (s) => s.record.status?.since),
+        col.link("Used by", (s) => [...users("app", s, s.status?.apps), ...users("machine", s, s.status?.machines)]),
+        col.time("Changed", (s) => s.status?.since),
       ]}
-      menu={(s) => [secretKind.edit(s.record), secretKind.remove(s.record, "The secret's value is lost.")]}
     />
   );
 }

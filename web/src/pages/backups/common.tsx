@@ -3,8 +3,7 @@ import { isClusterAdmin } from "@/api/session";
 import { live, names } from "@/api/store";
 import { type BackupJob, type BackupSubject } from "@/gen/argon/v1/backup_pb";
 import { type Field } from "@/lib/action";
-import { exactSize } from "@/lib/format";
-import { useResources } from "@/lib/resource";
+import { useResources } from "@/lib/kind";
 import { currentProject, href, navigate } from "@/lib/router";
 import { col } from "@/ui/columns";
 import { Failure } from "@/ui/display";
@@ -25,16 +24,15 @@ export const backupPath = (target: string, id: string, subject?: BackupSubject) 
 export const jobPath = (job?: BackupJob) => `/backups/jobs/${job?.meta?.name}`;
 export const openJob = ({ job }: { job?: BackupJob }) => navigate(href(jobPath(job)));
 
-export const bandwidthField = (placeholder: string, value?: bigint): Field => ({
+export const bandwidthField = (placeholder: string): Field => ({
   label: "Bandwidth limit",
   flag: "bandwidth",
-  value: exactSize(value || undefined),
   placeholder,
   hint: "Per second, such as 50MiB.",
 });
 
 function TargetSelect({ project, value, set }: { project?: string; value: string; set(value: string): void }) {
-  const { rows, error } = useResources("backupTarget", { project });
+  const { rows, error } = useResources("backupTarget", project);
   const targets = rows?.map((t) => t.meta!.name) ?? [];
   useEffect(() => {
     if (targets.length === 1) set(targets[0]);

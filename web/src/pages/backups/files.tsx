@@ -3,7 +3,7 @@ import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type BackupFile } from "@/gen/argon/v1/backup_service_pb";
 import { type Action } from "@/lib/action";
-import { saveFile } from "@/lib/download";
+import { download, maxDownload, tooLarge } from "@/lib/download";
 import { bytes } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { setParam } from "@/lib/router";
@@ -12,16 +12,18 @@ import { Failure, Notices, Select } from "@/ui/display";
 import { Empty } from "@/ui/layout";
 import { List } from "@/ui/table";
 
-/** The browser holds a download until it is complete. */
-const maxDownload = 2 ** 30;
-
 export interface BackupRef {
   project: string;
   target: string;
   name: string;
 }
 
-function download({ project, target, name }: BackupRef, fileSystem: string, path: string, file: BackupFile): Action {
+function downloadFile(
+  { project, target, name }: BackupRef,
+  fileSystem: string,
+  path: string,
+  file: BackupFile,
+): Action {
   const method = rpc.backup.extractBackupFile;
   return {
     label: "Download",
@@ -31,25 +33,9 @@ function download({ project, target, name }: BackupRef, fileSystem: string, path
     description: file.directory && "The directory is saved as a tar archive.",
     command: () => ["backup", "extract", name, path, "--target", target, "--file-system", fileSystem],
     async run(_, { onProgress }) {
-      const controller = new AbortController();
-      const parts: Blob[] = [];
-      const warnings: string[] = [];
-      let size = 0;
-      for await (const message of stream(
-        method,
-        { name, target, path, fileSystem },
-        { project, signal: controller.signal },
-      )) {
-        size += message.data.length;
-        if (size > maxDownload || file.sizeBytes > maxDownload) {
-          controller.abort();
-          throw new Error(`The console downloads at most ${bytes(maxDownload)}. Use the equivalent command.`);
-        }
-        parts.push(new Blob([message.data.slice()]));
-        warnings.push(...message.warnings);
-        onProgress(`Received ${bytes(size)}`);
-      }
-      saveFile(file.directory ? `${file.name}.tar` : file.name, parts);
+      if (file.sizeBytes > maxDownload) throw tooLarge();
+      const open = (signal: AbortSignal) => stream(method, { name, target, path, fileSystem }, { project, signal });
+      const warnings = await download(file.directory ? `${file.name}.tar` : file.name, open, onProgress);
       return warnings.length > 0 && <Notices items={warnings} />;
     },
   };
@@ -77,7 +63,7 @@ function Directory({ backup, fileSystem, dir, open }: DirectoryProps) {
         label="files"
         rows={data?.files}
         error={error}
-        menu={(f) => [download(backup, fileSystem, path(f), f)]}
+        menu={(f) => [downloadFile(backup, fileSystem, path(f), f)]}
         columns={[
           {
             title: "Name",

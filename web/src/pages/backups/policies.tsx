@@ -1,81 +1,35 @@
-import { pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { live, names } from "@/api/store";
 import {
   type BackupCoverage,
   type BackupPolicy,
   type BackupPolicySpec,
   type BackupSubject,
 } from "@/gen/argon/v1/backup_pb";
-import { action, type Actions, type Field, on, type Values } from "@/lib/action";
+import { action, on } from "@/lib/action";
 import { pairs } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
-import { lines, parseLabels, parseSize } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
 import { href, navigate } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
-import { bandwidthField, projectColumn, subjectName, targetField } from "@/pages/backups/common";
+import { bandwidthField, projectColumn, subjectName } from "@/pages/backups/common";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
+import { Failure } from "@/ui/display";
 import { Card } from "@/ui/layout";
-import { List, Table } from "@/ui/table";
+import { Table } from "@/ui/table";
 
 const periods = ["last", "hourly", "daily", "weekly", "monthly", "yearly"] as const;
 
-/** The names of the fields are the paths of the update mask. */
-function policyFields(spec?: BackupPolicySpec): Record<string, Field> {
-  const keep = periods.map((period, i): [string, Field] => [
-    `keep.${period}`,
-    {
-      label: `Keep ${period}`,
-      type: "number",
-      min: 0,
-      flag: `keep-${period}`,
-      value: spec && (spec.keep?.[period] ?? 0),
-      section: i ? undefined : "Retention (without a rule, all backups are kept)",
-    },
-  ]);
-  return {
-    target: { ...targetField(), value: spec?.target },
-    schedule: {
-      label: "Schedule",
-      flag: "schedule",
-      required: true,
-      value: spec?.schedule ?? "0 2 * * *",
-      hint: "A cron expression.",
-    },
-    time_zone: { label: "Time zone", flag: "time-zone", value: spec?.timeZone, placeholder: "UTC" },
-    selector: {
-      label: "Label selector",
-      type: "list",
-      flag: "select",
-      value: pairs(spec?.selector ?? {}),
-      hint: "One KEY=VALUE on each line. Empty selects everything.",
-    },
-    bytes_per_second: bandwidthField("Target's limit", spec?.bytesPerSecond),
-    projects: {
-      label: "Only in projects",
-      type: "list",
-      flag: "in-project",
-      value: spec?.projects,
-      options: [...new Set([...names(live.project.all), ...(spec?.projects ?? [])])],
-    },
-    memory: { label: "Include the memory of running machines", type: "checkbox", flag: "memory", value: spec?.memory },
-    paused: { label: "Paused", type: "checkbox", flag: "paused", value: spec?.paused },
-    ...Object.fromEntries(keep),
-  };
-}
-
-const parseSpec = (v: Values) => ({
-  target: v.target,
-  schedule: v.schedule,
-  timeZone: v.time_zone,
-  selector: parseLabels(v.selector),
-  projects: lines(v.projects),
-  bytesPerSecond: parseSize(v.bytes_per_second),
-  memory: !!v.memory,
-  paused: !!v.paused,
-  keep: Object.fromEntries(periods.map((period) => [period, Number(v[`keep.${period}`])])),
-});
+const retentionFields = periods.map((period, i) => [
+  `keep.${period}`,
+  {
+    label: `Keep ${period}`,
+    flag: `keep-${period}`,
+    hint: "",
+    danger: "The next prune removes the backups that no rule keeps.",
+    section: i ? undefined : "Retention (without a rule, all backups are kept)",
+  },
+]);
 
 const Coverage = ({ rows }: { rows?: BackupCoverage[] }) => (
   <Table<BackupCoverage>
@@ -91,36 +45,43 @@ const Coverage = ({ rows }: { rows?: BackupCoverage[] }) => (
   />
 );
 
-const policies = resourceKind("backupPolicy", { command: "backup policy", fields: policyFields, spec: parseSpec });
-
-function policyActions(policy: BackupPolicy): Actions {
-  const subject = pinned("backup-policy", policy.meta!);
-  return [
-    policies.show(policy, "Show coverage", (p) => <Coverage rows={p.status?.subjects} />),
+export const backupPolicies: Kind<"backupPolicy"> = {
+  ...resourceKind("backupPolicy", {
+    command: "backup policy",
+    list: "/backups/policies",
+    fields: (policy?: BackupPolicy) => ({
+      target: { flag: "target", choose: true, required: true, placeholder: undefined },
+      schedule: { flag: "schedule", required: true, ...(!policy && { value: "0 2 * * *" }) },
+      timeZone: { flag: "time-zone", placeholder: "UTC" },
+      selector: { label: "Label selector", flag: "select" },
+      bytesPerSecond: bandwidthField("Target's limit"),
+      projects: { label: "Only in projects", flag: "in-project", choose: true },
+      memory: { label: "Include the memory of running machines", flag: "memory" },
+      paused: { flag: "paused" },
+      ...Object.fromEntries(retentionFields),
+    }),
+  }),
+  actions: (policy) => [
     action(rpc.backup.runBackupPolicy, {
-      ...on(subject, "Run now", "backup policy run"),
+      ...on(backupPolicies.subject(policy.meta!), "Run now", "backup policy run"),
       done: () => navigate(href("/backups/jobs")),
     }),
-    policies.edit(policy),
-    policies.remove(policy, "The scheduled backups stop. Existing backups are kept."),
-  ];
-}
+    backupPolicies.edit(policy),
+    backupPolicies.remove(policy, "The scheduled backups stop. Existing backups are kept."),
+  ],
+  tabs: (policy) => ({ Coverage: <Coverage rows={policy.status?.subjects} /> }),
+};
 
 export function Policies() {
-  const { rows, error } = policies.useList(10_000);
   const uncovered = useQuery(rpc.backup.listUncoveredSubjects, {}, { refreshMs: 10_000 });
   const retention = (spec?: BackupPolicySpec) =>
     periods.flatMap((p) => (spec?.keep?.[p] ? `${spec.keep[p]} ${p}` : [])).join(", ") || "all";
   return (
     <>
-      <List<BackupPolicy>
-        label="policies"
-        rows={rows}
-        error={error ?? uncovered.error}
-        actions={[policies.create("Create policy")]}
-        menu={policyActions}
+      <ResourceList<"backupPolicy">
+        kind={backupPolicies}
+        actions={[backupPolicies.create({ label: "Create policy" })]}
         columns={[
-          col.text("Name", (p) => p.meta?.name),
           col.state((p) =>
             p.spec?.paused ? "paused" : p.status?.subjects.some((s) => s.problem) ? "failed" : "active",
           ),
@@ -137,6 +98,7 @@ export function Policies() {
         ]}
       />
       <Card title="Not covered by a policy">
+        <Failure error={uncovered.error} />
         <Table<BackupSubject>
           label="uncovered workloads"
           rows={uncovered.data?.subjects}

@@ -1,27 +1,19 @@
+import { fromJson } from "@bufbuild/protobuf";
+import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { type Live, type Named } from "@/api/store";
-import { DesiredState, type Machine, MachineState } from "@/gen/argon/v1/machine_pb";
-import {
-  action,
-  type Actions,
-  type Field,
-  labelEditor,
-  nameField,
-  on,
-  protectionField,
-  removal,
-  type Values,
-} from "@/lib/action";
-import { bytes, enumName, exactSize } from "@/lib/format";
+import { CloudInitSchema, DesiredState, type Machine, MachineState } from "@/gen/argon/v1/machine_pb";
+import { action, type Action, type Actions, type Field, nameField, on, type Values } from "@/lib/action";
+import { download } from "@/lib/download";
+import { bytes, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
-import { parseSize } from "@/lib/parse";
-import { deleteAction, updateAction } from "@/lib/resource";
-import { leave, pathOf } from "@/lib/router";
+import { updateAction } from "@/lib/resource";
+import { leavesOf, toJsonObject } from "@/lib/schema";
+import { loadSources, schemaFields } from "@/lib/schema-form";
 import { backUp } from "@/pages/backups/actions";
 import { volumesOf } from "@/pages/machines/devices";
-import { editHardware } from "@/pages/machines/hardware";
-import { convertTemplate, editScheduling } from "@/pages/machines/scheduling";
-import { Bullets, Failure } from "@/ui/display";
+import { machines } from "@/pages/machines/form";
+import { Bullets, Failure, Notices } from "@/ui/display";
 
 export function machineState(machine?: Machine): string {
   if (machine?.status?.desired === DesiredState.REMOVED) return "removing";
@@ -73,12 +65,10 @@ export function removeMachine(m: Live<"machine">) {
       <Bullets items={owned.map((v) => `${v.name} (${bytes(v.status.sizeBytes)})`)} />
     </>
   );
-  return deleteAction("machine", {
-    ...removal(m, "machine", owned.length ? disks : "The machine's configuration and addresses are lost."),
+  return machines.remove(m.record, owned.length ? disks : "The machine's configuration and addresses are lost.", {
     description: "A running machine must be powered off. Disks that were attached after its creation are kept.",
     fields: { force: forceField, keep: { label: "Keep the disks", type: "checkbox", flag: "keep-volumes" } },
     request: (v, { acceptedLosses }) => ({ name: m.name, force: !!v.force, keepVolumes: !!v.keep, acceptedLosses }),
-    done: () => leave(pathOf("machines", m), "/machines"),
   });
 }
 
@@ -123,23 +113,60 @@ const migrate = (m: Named) =>
     request: (v) => ({ name: m.name, toServer: v.to }),
   });
 
-const edit = (m: Live<"machine">) =>
-  updateAction("machine", {
-    ...on(m, "Edit", "machine set"),
-    edit: true,
-    fields: {
-      cpus: { label: "vCPUs", type: "number", flag: "cpus", required: true, value: m.record.spec?.cpus },
-      memory_bytes: { label: "Memory", flag: "memory", required: true, value: exactSize(m.record.spec?.memoryBytes) },
-      protect: { ...protectionField, value: m.meta.deletionProtection },
-    },
-    request: (v, { changed }) => ({
+function setCloudInit(m: Live<"machine">): Action {
+  const leaves = leavesOf(CloudInitSchema);
+  const base = action(rpc.machine.setCloudInit, {
+    ...on(m, "Set cloud-init data", "machine cloud-init"),
+    danger:
+      "This replaces all cloud-init data, including keys and user data, which cannot be shown. It applies at the next start.",
+    request: (v) => ({
       name: m.name,
-      revision: m.meta.revision,
-      spec: { cpus: Number(v.cpus), memoryBytes: parseSize(v.memory_bytes) },
-      paths: changed.filter((name) => name !== "protect"),
-      deletionProtection: !!v.protect,
+      cloudInit: leaves.some(({ path }) => v[path]) ? fromJson(CloudInitSchema, toJsonObject(leaves, v)) : undefined,
     }),
   });
+  const design = {
+    user: { flag: "user" },
+    sshKeys: { label: "SSH public keys", flag: "ssh-key" },
+    passwordHash: { flag: "password-hash" },
+    userData: { flag: "user-data" },
+    networkConfig: { flag: "network-config" },
+  };
+  const current = { user: m.status.cloudInit?.user ?? "" };
+  return {
+    ...base,
+    load: async () => ({ ...base, fields: schemaFields(leaves, current, design, await loadSources(CloudInitSchema)) }),
+  };
+}
+
+const exportMachine = ({ name, project }: Named): Action => ({
+  ...on({ name, project }, "Export", "machine export"),
+  method: rpc.machine.exportMachine,
+  fields: {
+    format: {
+      label: "Format",
+      required: true,
+      options: [
+        ["ova", "OVA with all disks"],
+        ["qcow2", "qcow2, for one disk"],
+      ],
+    },
+  },
+  command: (v) => ["machine", "export", name, `${name}.${v.format}`],
+  async run({ format }, { onProgress }) {
+    const open = (signal: AbortSignal) => stream(rpc.machine.exportMachine, { name, format }, { project, signal });
+    const warnings = await download(`${name}.${format}`, open, onProgress);
+    return warnings.length ? <Notices items={warnings} /> : undefined;
+  },
+});
+
+function convertTemplate(m: Live<"machine">) {
+  const template = !m.record.spec?.template;
+  return updateAction("machine", {
+    ...on(m, template ? "Convert to template" : "Convert to machine", `machine set --template=${template}`),
+    description: "A template can be cloned but not started.",
+    request: () => ({ name: m.name, spec: { template }, paths: ["template"] }),
+  });
+}
 
 const copy = (m: Named) =>
   action(rpc.machine.copyMachine, {
@@ -179,15 +206,15 @@ export function powerActions(m: Live<"machine">): Actions {
 
 export function machineMenu(m: Live<"machine">): Actions {
   const vm = !isSystemContainer(m);
+  const stopped = ["stopped", "template"].includes(machineState(m.record));
   const running = vm && machineState(m.record) === "running";
   return [
-    edit(m),
-    updateAction("machine", labelEditor(m, "machine")),
-    vm && editHardware(m),
-    editScheduling(m),
+    machines.rename(m.record),
+    vm && setCloudInit(m),
     backUp("machine", m, { running }),
     !m.record.spec?.template && copy(m),
-    ["stopped", "template"].includes(machineState(m.record)) && convertTemplate(m),
+    stopped && convertTemplate(m),
+    stopped && vm && exportMachine(m),
     running && action(rpc.machine.pauseMachine, { ...on(m, "Pause", "machine pause"), immediate: true }),
     running &&
       action(rpc.machine.suspendMachine, {

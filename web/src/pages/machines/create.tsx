@@ -1,164 +1,92 @@
-import { live, names } from "@/api/store";
-import { FailoverPolicy, Firmware } from "@/gen/argon/v1/machine_pb";
-import {
-  creation,
-  type Field,
-  labelsField,
-  nameField,
-  networkField,
-  protectionField,
-  replicasField,
-  storeField,
-  type Values,
-} from "@/lib/action";
-import { lines, parseEnum, parseLabels, parsePublishedPorts, parseSize } from "@/lib/parse";
-import { createAction } from "@/lib/resource";
-import { href, navigate, pathOf } from "@/lib/router";
-import { schedulingFields, schedulingSpec } from "@/pages/machines/scheduling";
+import { create, merge } from "@bufbuild/protobuf";
+import { call, stream } from "@/api/client";
+import { rpc } from "@/api/rpc";
+import { openSocket } from "@/api/socket";
+import { live } from "@/api/store";
+import { sendFile } from "@/api/upload";
+import { type Machine, MachineSpecSchema } from "@/gen/argon/v1/machine_pb";
+import { DefinitionFormat } from "@/gen/argon/v1/machine_service_pb";
+import { type Submission, type Values } from "@/lib/action";
+import { bytes } from "@/lib/format";
+import { isBelow } from "@/lib/schema";
+import { appliesTo, machines, networkFields, sizeFields, storageFields } from "@/pages/machines/form";
 import { diskImages, imageImports, imagesOfFormat } from "@/pages/storage/images";
-import { freeVolumes } from "@/pages/storage/volumes";
 import { runningTasks, TaskTable } from "@/pages/tasks";
+import { Notices } from "@/ui/display";
 import { Form } from "@/ui/form";
 import { Page } from "@/ui/layout";
+import { toast } from "@/ui/toast";
 
-const profiles = [
-  "virtio",
-  "modern",
-  "legacy",
-  "old-linux",
-  "windows-11",
-  "windows",
-  "windows-2008",
-  "solaris-10-x86",
-  "freebsd",
-  "netbsd",
-  "openbsd",
-  "sco-openserver",
-];
+const sources = [
+  ["image", "Disk image"],
+  ["cd", "Install from an ISO"],
+  ["volumeIds", "Existing volumes"],
+  ["container", "System container"],
+] as [string, string][];
 
 const isContainer = (v: Values) => v.source === "container";
-const isVm = (v: Values) => !isContainer(v);
 
-const fields = (): Record<string, Field> => ({
-  name: nameField,
-  source: {
-    section: "Boot disk",
-    label: "Source",
-    required: true,
-    options: [
-      ["image", "Disk image"],
-      ["cd", "Install from an ISO"],
-      ["volume", "Existing volume"],
-      ["container", "System container"],
-    ],
-  },
-  image: { label: "Image", flag: "image", required: true, options: diskImages, when: (v) => v.source === "image" },
-  root: {
-    label: "Root file system image",
-    flag: "image",
-    required: true,
-    options: imagesOfFormat("root-disk"),
-    when: isContainer,
-  },
-  ownNetworkConfig: {
-    label: "The distribution configures its own network",
-    type: "checkbox",
-    flag: "own-network-config",
-    when: isContainer,
-  },
-  rootDisk: { label: "Disk size", flag: "disk", value: "8GiB", when: isContainer },
-  cd: {
-    label: "ISO image",
-    flag: "cdrom",
-    required: true,
-    options: imagesOfFormat("iso"),
-    when: (v) => v.source === "cd",
-  },
-  volume: { label: "Volume", flag: "volume", required: true, options: freeVolumes, when: (v) => v.source === "volume" },
-  disk: { label: "Disk size", flag: "disk", placeholder: "Size of the image", when: (v) => v.source === "image" },
-  emptyDisk: { label: "Disk size", flag: "disk", value: "32GiB", when: (v) => v.source === "cd" },
-  replicas: { ...replicasField, when: (v) => v.source !== "volume" },
-  store: { ...storeField, when: (v) => v.source !== "volume" && live.store.all.length },
-  cpus: { section: "Hardware", label: "vCPUs", type: "number", flag: "cpus", value: 1, required: true },
-  memory: { label: "Memory", flag: "memory", value: "1GiB", required: true },
-  profile: {
-    label: "Hardware profile",
-    flag: "hardware",
-    placeholder: "virtio",
-    suggestions: () => profiles,
-    when: isVm,
-  },
-  firmware: {
-    label: "Firmware",
-    flag: "firmware",
-    options: [
-      ["bios", "BIOS"],
-      ["uefi", "UEFI"],
-    ],
-    placeholder: "Automatic",
-    when: isVm,
-  },
-  network: { ...networkField, section: "Network and login" },
-  user: { label: "User", flag: "user", placeholder: "Default user of the image", when: isVm },
-  ports: { label: "Published ports", type: "list", flag: "publish", hint: "One on each line, such as 2222:22." },
-  keys: { label: "SSH public keys", type: "list", flag: "ssh-key", hint: "Installed by cloud-init.", when: isVm },
-  userData: { label: "cloud-init user data", type: "document", flag: "user-data", when: isVm },
-  on: { section: "Placement", label: "Server", flag: "on", options: names(live.server.all), placeholder: "Automatic" },
-  onFailure: {
-    label: "Failover policy",
-    flag: "on-failure",
-    options: [
-      ["restart", "Restart on another server"],
-      ["stay", "Wait for the server"],
-    ],
-    placeholder: "Automatic",
-  },
-  antiAffinity: {
-    label: "Anti-affinity group",
-    flag: "anti-affinity",
-    hint: "Machines in a group run on different servers.",
-  },
-  ...schedulingFields(),
-  labels: labelsField,
-  stopped: { label: "Do not start the machine", type: "checkbox", flag: "stopped" },
-  protect: protectionField,
-});
+/** Has a server download the image first, if that is a URL or a name such as debian:13. */
+function createFromUrl(machine: Machine, { image: url, project }: Values, { onProgress }: Submission) {
+  if (!url.includes(":")) return undefined;
+  machine.spec!.image = "";
+  return (async () => {
+    for await (const r of stream(rpc.machine.createMachineFromUrl, { machine, url }, { project })) {
+      onProgress(`${r.phase} ${bytes(r.doneBytes)}`);
+      r.warnings.forEach((warning) => toast(warning, "warn"));
+    }
+  })();
+}
 
 const createMachine = () =>
-  createAction("machine", {
-    ...creation("machine"),
+  machines.create({
+    open: true,
     command: (v) => ["machine", "create", v.name || "NAME", ...(isContainer(v) ? ["--container"] : [])],
-    fields: fields(),
-    request: (v) => ({
-      name: v.name,
-      labels: parseLabels(v.labels),
-      deletionProtection: !!v.protect,
-      spec: {
-        image: v.image || v.root,
-        container: isContainer(v) ? { system: true, ownNetworkConfig: !!v.ownNetworkConfig } : undefined,
-        cd: v.cd,
-        diskBytes: parseSize(v.disk || v.emptyDisk || v.rootDisk),
-        replicas: Number(v.replicas),
-        storage: v.store ? { store: v.store } : undefined,
-        on: v.on,
-        stopped: !!v.stopped,
-        cpus: Number(v.cpus),
-        memoryBytes: parseSize(v.memory),
-        volumeIds: lines(v.volume),
-        model: v.profile ? { profile: v.profile } : undefined,
-        firmware: parseEnum(Firmware, v.firmware),
-        networks: v.network ? [{ networkId: v.network }] : [],
-        ports: parsePublishedPorts(v.ports),
-        onFailure: parseEnum(FailoverPolicy, v.onFailure),
-        antiAffinity: v.antiAffinity,
-        ...schedulingSpec(v),
-        cloudInit:
-          v.user || v.keys || v.userData
-            ? { user: v.user, sshKeys: lines(v.keys), userData: new TextEncoder().encode(v.userData) }
-            : undefined,
+    applies: (path, v) => appliesTo(isContainer(v), path) && !["container.system", "container.imageId"].includes(path),
+    fields: () => ({
+      source: { extra: true, label: "Source", required: true, options: sources },
+      image: {
+        flag: "image",
+        required: true,
+        hint: "An image in the project, a URL, or a name such as debian:13.",
+        suggestions: diskImages,
+        when: (v) => v.source === "image",
       },
+      root: {
+        extra: true,
+        label: "Root file system image",
+        flag: "image",
+        required: true,
+        options: imagesOfFormat("root-disk"),
+        when: isContainer,
+      },
+      cd: {
+        label: "ISO image",
+        flag: "cdrom",
+        required: true,
+        hint: "",
+        options: imagesOfFormat("iso"),
+        when: (v) => v.source === "cd",
+      },
+      volumeIds: { label: "Volumes", flag: "volume", required: true, when: (v) => v.source === "volumeIds" },
+      diskBytes: {
+        label: "Disk size",
+        flag: "disk",
+        hint: "An ISO needs a size.",
+        placeholder: "Size of the image",
+        when: (v) => v.source !== "volumeIds",
+      },
+      ...sizeFields,
+      memoryBytes: { ...sizeFields.memoryBytes, value: "1GiB" },
+      "cloudInit.user": { section: "Login", flag: "user", hint: "", placeholder: "Default user of the image" },
+      "cloudInit.sshKeys": { label: "SSH public keys", flag: "ssh-key", hint: "Installed by cloud-init." },
+      ...networkFields(),
+      on: { section: "Placement", label: "Server", flag: "on", choose: true, hint: "", placeholder: "Automatic" },
+      ...storageFields,
+      labels: {},
     }),
-    done: (_, { name, project }) => navigate(href(pathOf("machines", { name, project }))),
+    prepare: (v) => (isContainer(v) ? { ...v, image: v.root, "container.system": "on" } : v),
+    send: createFromUrl,
   });
 
 export function CreateMachinePage() {
@@ -169,3 +97,80 @@ export function CreateMachinePage() {
     </Page>
   );
 }
+
+const definitions: Record<string, DefinitionFormat> = {
+  conf: DefinitionFormat.PROXMOX,
+  xml: DefinitionFormat.LIBVIRT,
+  cfg: DefinitionFormat.XL,
+};
+
+const formatOf = (file: File) => definitions[file.name.split(".").at(-1)!];
+
+/** Applies the definition among the files, if any. It returns the disks in the definition's order, and its notes. */
+async function applyDefinition(machine: Machine, files: File[], project: string) {
+  const source = files.find(formatOf);
+  const rest = files.filter((file) => file !== source).map((file) => ({ file, raw: false }));
+  if (!source) return { disks: rest, notes: [] };
+  const request = { format: formatOf(source), definition: new Uint8Array(await source.arrayBuffer()) };
+  const {
+    spec = create(MachineSpecSchema),
+    notes,
+    disks,
+  } = await call(rpc.machine.convertMachineDefinition, request, { project });
+  const macs = spec.networks.map((nic) => nic.mac);
+  if (machine.spec!.networks.length) spec.networks = [];
+  else if (spec.networks.length && live.network.find("default", project)) spec.networks[0].networkId = "default";
+  merge(MachineSpecSchema, spec, machine.spec!);
+  spec.networks.forEach((nic, i) => (nic.mac ||= macs[i] ?? ""));
+  machine.spec = spec;
+  const listed = (file: File) => disks.findIndex((disk) => disk.source.split(/[/:]/).at(-1) === file.name);
+  if (rest.length < disks.length) throw new Error(`${source.name} has ${disks.length} disks. Select their files too.`);
+  const ordered = rest.toSorted((a, b) => listed(a.file) - listed(b.file));
+  return { disks: ordered.map(({ file }) => ({ file, raw: !!disks[listed(file)]?.raw })), notes };
+}
+
+async function upload(machine: Machine, { project }: Values, { files = [], onProgress }: Submission) {
+  const { disks, notes } = await applyDefinition(machine, files, project);
+  const socket = openSocket(rpc.machine.importMachine, project, (r) => {
+    onProgress(`${r.phase} ${bytes(r.doneBytes)}`);
+    notes.push(...r.warnings);
+  });
+  socket.send({ part: { case: "machine", value: machine } });
+  for (const { file, raw } of disks) {
+    socket.send({
+      part: { case: "file", value: { name: file.name, sizeBytes: BigInt(file.size), format: raw ? "raw" : "" } },
+    });
+    await sendFile(socket, file);
+  }
+  socket.end();
+  await socket.done;
+  return notes.length ? <Notices items={notes} /> : undefined;
+}
+
+const notImported = ["image", "volumeIds", "cd", "floppy", "cloudInit", "on"];
+
+export const importMachine = () =>
+  machines.create({
+    label: "Import machine",
+    method: rpc.machine.importMachine,
+    description: "Keep this tab open until the import has finished. The machine is created stopped.",
+    open: true,
+    command: (v) => ["machine", "import", v.name || "NAME", v.files || "FILE"],
+    script: () => undefined,
+    applies: (path) => appliesTo(false, path) && !notImported.some((prefix) => isBelow(path, prefix)),
+    fields: () => ({
+      files: {
+        extra: true,
+        label: "Files",
+        type: "file",
+        multiple: true,
+        required: true,
+        hint: "An OVA, or disk images with an optional definition from Proxmox VE (.conf), libvirt (.xml) or Xen (.cfg).",
+      },
+      cpus: { ...sizeFields.cpus, placeholder: "From the files" },
+      memoryBytes: { ...sizeFields.memoryBytes, placeholder: "From the files" },
+      ...networkFields(),
+      ...storageFields,
+    }),
+    send: upload,
+  });

@@ -1,17 +1,20 @@
 import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
 import { type Live, live, serverName } from "@/api/store";
-import { FailoverPolicy, Firmware, type PublishedPort } from "@/gen/argon/v1/machine_pb";
+import { type PublishedPort } from "@/gen/argon/v1/machine_pb";
 import { Acceleration } from "@/gen/argon/v1/server_pb";
-import { bytes, count, enumName, pairs } from "@/lib/format";
 import { pathOf } from "@/lib/router";
 import { ObjectEvents } from "@/pages/events";
+import { Exec } from "@/pages/exec";
 import { isSystemContainer, machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
 import { Checkpoints, MachineDisks, MachineNics, MachineSnapshots } from "@/pages/machines/devices";
+import { machines } from "@/pages/machines/form";
+import { Configuration, UsedBy, Yaml } from "@/pages/resource";
 import { runningTasks, TaskTable } from "@/pages/tasks";
 import { WorkloadCharts } from "@/ui/charts";
 import { Facts, Notices, serverLink, Tags, Time } from "@/ui/display";
 import { Card, lazy, NotFound, Page, Tabs } from "@/ui/layout";
+import { Links } from "@/ui/links";
 
 const MachineScreen = lazy(async () => (await import("@/remote/screen")).MachineScreen);
 const SerialConsole = lazy(async () => (await import("@/remote/terminal")).SerialConsole);
@@ -36,42 +39,34 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
   const last = status?.lastMigration;
   return (
     <>
-      <Card title="Details">
+      <Card title="Status">
         <Facts
           of={{
             Server: serverLink(machine.status.serverName),
             Project: machine.project,
-            Size: `${count(spec?.cpus ?? 0, "vCPU")}, ${bytes(spec?.memoryBytes)}`,
             Type: isSystemContainer(machine) && "System container",
-            Hardware:
-              !isSystemContainer(machine) &&
-              [
-                spec?.model?.profile || "virtio",
-                Firmware[spec?.firmware || Firmware.BIOS],
-                status?.acceleration && Acceleration[status.acceleration],
-              ]
-                .filter(Boolean)
-                .join(", "),
-            "CPU type": spec?.model?.cpuType,
-            "Machine version": spec?.machineVersion,
-            "Failover policy": enumName(FailoverPolicy, spec?.onFailure || FailoverPolicy.RESTART),
-            "Start order": spec?.startOrder ? `${spec.startOrder}, delay ${spec.startDelay?.seconds ?? 0}s` : "",
-            "Required server labels": pairs(spec?.serverLabels ?? {}).join(", "),
-            "CPU pinning": spec?.cpuset,
-            "Huge pages": spec?.hugePageBytes ? bytes(spec.hugePageBytes) : "",
-            "Host devices": spec?.devicePools
-              .map((pool, i) => `${pool} (${status?.devices[i]?.address ?? "not allocated"})`)
-              .join(", "),
+            Acceleration: status?.acceleration ? Acceleration[status.acceleration] : "",
             "State changed": <Time at={status?.since} />,
             Guest: [status?.guest?.hostname, status?.guest?.os].filter(Boolean).join(", "),
             Addresses: <Tags items={machineAddresses(machine.record)} />,
             "Published ports": <Tags items={portNames(spec?.ports)} />,
+            Disks: machine.status.volumeNames.length > 0 && (
+              <Links
+                to={machine.status.volumeNames.map((name) => ({ kind: "volume", name, project: machine.project }))}
+              />
+            ),
+            "Host devices": <Tags items={machine.status.devices.map((device) => device.address)} />,
             "Last migration":
               last && (last.failure || `${serverName(last.fromServerId)} to ${serverName(last.toServerId)}`),
-            Labels: <Tags items={pairs(machine.meta.labels)} />,
           }}
         />
       </Card>
+      <Configuration
+        field="machine"
+        record={machine.record}
+        omit={["ports", "networks", "volumeIds", "container.system"]}
+      />
+      <UsedBy field="machine" record={machine.record} />
       <WorkloadCharts of={machine} />
     </>
   );
@@ -88,7 +83,7 @@ export function MachinePage({ project, name }: { project: string; name: string }
       title={name}
       parent={["Machines", "/machines"]}
       state={machineState(record)}
-      actions={powerActions(machine)}
+      actions={[...powerActions(machine), machines.edit(record)]}
       menu={machineMenu(machine)}
     >
       <Notices
@@ -108,10 +103,14 @@ export function MachinePage({ project, name }: { project: string; name: string }
           Summary: <Summary machine={machine} />,
           Screen: mayConnect && vm && <MachineScreen machine={machine} />,
           "Serial console": mayConnect && <SerialConsole machine={machine} />,
+          Shell: !vm && can(rpc.machine.execInMachine, project) && (
+            <Exec method={rpc.machine.execInMachine} workload={machine} />
+          ),
           Disks: <MachineDisks machine={machine} />,
           NICs: <MachineNics machine={machine} />,
           Snapshots: <MachineSnapshots machine={machine} />,
           Checkpoints: vm && <Checkpoints machine={machine} />,
+          YAML: <Yaml field="machine" record={record} />,
           Events: <ObjectEvents kind="machine" name={name} project={project} />,
         }}
       />

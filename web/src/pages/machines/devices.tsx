@@ -3,20 +3,16 @@ import { live, type Live } from "@/api/store";
 import { CheckpointPurpose, CheckpointState } from "@/gen/argon/v1/checkpoint_pb";
 import { type MachineSpec, type NetworkInterface } from "@/gen/argon/v1/machine_pb";
 import { Medium } from "@/gen/argon/v1/volume_pb";
-import { action, type Field, nameField, networkField, on, removal, sizeField, type Values } from "@/lib/action";
+import { action, nameField, on, removal, sizeField, type Values } from "@/lib/action";
 import { enumName } from "@/lib/format";
-import { lines, parseNicOptions, parseSize } from "@/lib/parse";
+import { parseSize } from "@/lib/parse";
 import { updateAction } from "@/lib/resource";
+import { machines, networkFields } from "@/pages/machines/form";
 import { imagesOfFormat } from "@/pages/storage/images";
-import { freeVolumes, resizeVolume, Snapshots, volumeColumns } from "@/pages/storage/volumes";
+import { freeVolumes, Snapshots, volumeColumns, volumes } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
+import { Bullets } from "@/ui/display";
 import { List } from "@/ui/table";
-
-const nicOptionsField: Field = {
-  label: "Options",
-  type: "list",
-  hint: "One on each line: alias=NAME, allow-ip=IP, allow-mac=MAC, trunk=VLAN or no-anti-spoofing.",
-};
 
 const nicOptions = (nic: NetworkInterface) => [
   ...nic.aliases.map((alias) => `alias=${alias}`),
@@ -25,8 +21,6 @@ const nicOptions = (nic: NetworkInterface) => [
   ...nic.trunkVlans.map((id) => `trunk=${id}`),
   ...(nic.noAntiSpoofing ? ["no-anti-spoofing"] : []),
 ];
-
-const nicArgument = (network: string, options: string) => [network, ...lines(options)].join(",");
 
 interface Props {
   machine: Live<"machine">;
@@ -60,7 +54,7 @@ export function MachineDisks({ machine }: Props) {
       label="disks"
       rows={volumesOf(machine)}
       columns={volumeColumns()}
-      menu={(v) => [resizeVolume(v), detach(v)]}
+      menu={(v) => [volumes.edit(v.record), detach(v)]}
       actions={[
         updateAction("machine", {
           label: "Insert CD",
@@ -90,66 +84,18 @@ export function MachineDisks({ machine }: Props) {
 }
 
 export function MachineNics({ machine }: Props) {
-  const { name, project } = machine;
-  const rows = machine.record.spec?.networks.map((nic) => ({ ...nic, project, name: nic.networkId || "user" }));
-  const replace = ({ mac }: NetworkInterface, edit: (nic: NetworkInterface) => NetworkInterface[]) =>
-    editList(machine, "networks", ({ networks }) => {
-      if (!networks.some((n) => n.mac === mac)) throw new Error(`Machine ${name} no longer has NIC ${mac}.`);
-      return { networks: networks.flatMap((n) => (n.mac === mac ? edit(n) : n)) };
-    });
   return (
-    <List<NetworkInterface & { name: string; project: string }>
+    <List<NetworkInterface>
       label="NICs"
-      rows={rows}
+      rows={machine.record.spec?.networks}
       rowKey={(n) => n.mac}
       columns={[
-        col.text("Network", (n) => n.name),
+        col.link("Network", (n) => ({ kind: "network", name: n.networkId || "user", project: machine.project })),
         col.text("MAC address", (n) => n.mac),
         col.tags("Addresses", (n) => n.addresses),
         col.tags("Options", (n) => nicOptions(n)),
       ]}
-      menu={(nic) => [
-        updateAction("machine", {
-          label: "Edit NIC options",
-          pin: machine.pin,
-          project,
-          fields: { options: { ...nicOptionsField, value: nicOptions(nic) } },
-          command: (v) => ["machine", "network", "set", name, nicArgument(nic.name, v.options)],
-          request: (v) => replace(nic, (n) => [{ ...n, ...parseNicOptions(v.options) }]),
-        }),
-        updateAction("machine", {
-          ...on(nic, "Remove NIC", `machine network rm ${name}`),
-          pin: machine.pin,
-          danger: "The machine loses its addresses and connections in this network.",
-          request: () => replace(nic, () => []),
-        }),
-      ]}
-      actions={[
-        updateAction("machine", {
-          label: "Add NIC",
-          pin: machine.pin,
-          project,
-          fields: {
-            network: { label: "Network", required: true, options: networkField.options },
-            ip: { label: "IP address", placeholder: "Automatic" },
-            options: nicOptionsField,
-          },
-          command: (v) => [
-            "machine",
-            "network",
-            "add",
-            name,
-            nicArgument(v.network, v.options) + (v.ip && `,ip=${v.ip}`),
-          ],
-          request: (v) =>
-            editList(machine, "networks", ({ networks }) => {
-              if (networks.some((n) => n.networkId === v.network))
-                throw new Error(`Machine ${name} is already in network ${v.network}.`);
-              const nic = { networkId: v.network, addresses: lines(v.ip), ...parseNicOptions(v.options) };
-              return { networks: [...networks, nic] };
-            }),
-        }),
-      ]}
+      actions={[machines.edit(machine.record, "Edit NICs and ports", () => networkFields())]}
     />
   );
 }
@@ -188,6 +134,14 @@ export function Checkpoints({ machine }: Props) {
           description: "The machine must be stopped.",
           danger: `Every change to the memory and disks of ${name} since this checkpoint is lost.`,
           request: () => ({ name, checkpoint: c.name }),
+        }),
+        action(rpc.machine.cloneMachine, {
+          ...on(c, "Clone", "machine clone"),
+          description: "The new machine resumes from the saved memory.",
+          fields: { name: nameField },
+          command: (v) => ["machine", "clone", name, v.name || "NAME", "--checkpoint", c.name],
+          request: (v) => ({ name, checkpoint: c.name, clone: v.name }),
+          done: ({ notes }) => notes.length > 0 && <Bullets items={notes} />,
         }),
         action(
           rpc.checkpoint.removeCheckpoint,

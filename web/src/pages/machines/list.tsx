@@ -3,9 +3,10 @@ import { errorText } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
+import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { type Action, commandLine } from "@/lib/action";
-import { count, pairs } from "@/lib/format";
-import { writing } from "@/lib/resource";
+import { cores, count, duration, pairs } from "@/lib/format";
+import { writing } from "@/lib/kind";
 import { currentProject, href, navigate, param, pathOf } from "@/lib/router";
 import {
   machineAddresses,
@@ -17,7 +18,10 @@ import {
   startMachine,
   stopMachine,
 } from "@/pages/machines/actions";
+import { importMachine } from "@/pages/machines/create";
+import { machines } from "@/pages/machines/form";
 import { Buttons } from "@/ui/actions";
+import { useUsage } from "@/ui/charts";
 import { col } from "@/ui/columns";
 import { Notices, ParamSelect } from "@/ui/display";
 import { Page } from "@/ui/layout";
@@ -63,21 +67,34 @@ function bulk(machines: Live<"machine">[], single: (m: Live<"machine">) => Actio
 const currentSize = ({ record, status }: Live<"machine">) =>
   (status.pendingRestart.length > 0 && status.activeHardware) || record.spec;
 
-export const machineColumns = (): TableProps<Live<"machine">>["columns"] => [
-  col.name((m) => pathOf("machines", m)),
-  col.state((m) => machineState(m.record)),
-  col.project(),
-  col.server((m) => m.status.serverName),
-  col.text("vCPUs", (m) => currentSize(m)?.cpus, 75),
-  col.size("Memory", (m) => currentSize(m)?.memoryBytes),
-  {
-    title: "Address",
-    width: 140,
-    value: (m) => machineAddresses(m.record).join(" "),
-    cell: (m) => machineAddresses(m.record)[0],
-  },
-  col.tags("Labels", (m) => pairs(m.meta.labels)),
-];
+const isRunning = (m: Live<"machine">) => m.status.state === MachineState.RUNNING && !m.status.serverLost;
+
+export function useMachineColumns(): TableProps<Live<"machine">>["columns"] {
+  const usage = useUsage({});
+  const sample = (m: Live<"machine">) => (isRunning(m) ? usage.get(m.id) : undefined);
+  const since = (m: Live<"machine">) => (isRunning(m) ? m.status.since?.seconds : undefined);
+  return [
+    col.name((m) => pathOf("machines", m)),
+    col.state((m) => machineState(m.record)),
+    col.project(),
+    col.server((m) => m.status.serverName),
+    { ...col.meter("vCPUs", (m) => [sample(m)?.cpuCores, currentSize(m)?.cpus], cores), width: 105 },
+    col.meter("Memory", (m) => [sample(m)?.memoryBytes, currentSize(m)?.memoryBytes]),
+    {
+      title: "Uptime",
+      width: 80,
+      value: (m) => since(m) && -since(m)!,
+      cell: (m) => since(m) && duration(Date.now() / 1000 - Number(since(m))),
+    },
+    {
+      title: "Address",
+      width: 130,
+      value: (m) => machineAddresses(m.record).join(" "),
+      cell: (m) => machineAddresses(m.record)[0],
+    },
+    col.tags("Labels", (m) => pairs(m.meta.labels)),
+  ];
+}
 
 function Toolbar({ selected }: { selected: Live<"machine">[] }) {
   return (
@@ -106,13 +123,16 @@ function Toolbar({ selected }: { selected: Live<"machine">[] }) {
             />
           </>
         ) : (
-          <button
-            class="primary"
-            disabled={!can(writing("machine", rpc.resource.createResource), currentProject.value)}
-            onClick={() => navigate(href("/machines/new"))}
-          >
-            Create machine
-          </button>
+          <>
+            <Buttons actions={[importMachine()]} />
+            <button
+              class="primary"
+              disabled={!can(writing("machine", rpc.resource.createResource), currentProject.value)}
+              onClick={() => navigate(href("/machines/new"))}
+            >
+              Create machine
+            </button>
+          </>
         )}
       </div>
     </>
@@ -130,9 +150,9 @@ export function MachinesPage() {
       <List
         label="machines"
         rows={rows}
-        columns={machineColumns()}
+        columns={useMachineColumns()}
         selection={{ keys, set }}
-        menu={(m) => [...powerActions(m), ...machineMenu(m)]}
+        menu={(m) => [...powerActions(m), machines.edit(m.record), ...machineMenu(m)]}
         toolbar={(matching) => <Toolbar selected={matching.filter((m) => keys.has(m.id))} />}
       />
     </Page>

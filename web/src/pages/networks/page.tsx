@@ -1,10 +1,10 @@
 import { rpc } from "@/api/rpc";
-import { type Live, live, names } from "@/api/store";
-import { action, type Field } from "@/lib/action";
-import { commaList, match } from "@/lib/parse";
+import { live, names } from "@/api/store";
+import { action } from "@/lib/action";
 import { resourceKind } from "@/lib/resource";
 import { Firewall } from "@/pages/networks/firewall";
 import { Domains, Routes } from "@/pages/networks/routes";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
 import { Bullets, Notices } from "@/ui/display";
 import { Form } from "@/ui/form";
@@ -17,54 +17,41 @@ const workloads = () => [
 ];
 const machineNames = (project: string) => names(live.machine.in(project));
 
-const networks = resourceKind("network", {
-  command: "network",
-  fields: () => ({
-    subnets: { label: "Subnets", flag: "subnet", placeholder: "Automatic" },
-    bridge: { label: "Host bridge", flag: "bridge", placeholder: "None (overlay network)" },
-    vlan: { label: "VLAN", type: "number", flag: "vlan", when: (v) => v.bridge },
-    range: { label: "Address range", flag: "range", when: (v) => v.bridge },
-    gateway: { label: "Gateway", flag: "gateway", when: (v) => v.bridge },
-    mtu: { label: "MTU", type: "number", flag: "mtu", placeholder: "Automatic", when: (v) => !v.bridge },
-    isolated: { label: "Block outbound traffic", type: "checkbox", flag: "isolated", when: (v) => !v.bridge },
+export const networks: Kind<"network"> = {
+  ...resourceKind("network", {
+    command: "network",
+    list: "/networks",
+    applies: (path, v, n) => !/^(overlay|bridged)\./.test(path) || path.startsWith(n?.spec?.kind.case ?? v.type),
+    fields: (network) => ({
+      ...(!network && { type: { extra: true, label: "Type", required: true, options: ["overlay", "bridged"] } }),
+      "overlay.subnets": { flag: "subnet" },
+      "overlay.isolated": { label: "Block outbound traffic", flag: "isolated" },
+      "overlay.mtu": { flag: "mtu", placeholder: "Automatic" },
+      "bridged.bridge": { label: "Host bridge", flag: "bridge", required: true },
+      "bridged.vlan": { flag: "vlan" },
+      "bridged.subnets": { flag: "subnet" },
+      "bridged.range": { label: "Address range", flag: "range" },
+      "bridged.gateway": { flag: "gateway" },
+    }),
   }),
-  spec: (v) => ({
-    kind: v.bridge
-      ? {
-          case: "bridged" as const,
-          value: {
-            subnets: commaList(v.subnets),
-            bridge: v.bridge,
-            vlan: Number(v.vlan),
-            range: v.range,
-            gateway: v.gateway,
-          },
-        }
-      : {
-          case: "overlay" as const,
-          value: { subnets: commaList(v.subnets), isolated: !!v.isolated, mtu: Number(v.mtu) },
-        },
-  }),
-});
+  actions: (n) => [
+    networks.edit(n),
+    networks.rename(n),
+    networks.remove(n, "The network's configuration is lost, and its subnets are released."),
+  ],
+};
 
-function Networks() {
-  return (
-    <List<Live<"network">>
-      label="networks"
-      rows={live.network.visible}
-      actions={[networks.create("Create network")]}
-      menu={(n) => [networks.remove(n.record, "The network's configuration is lost, and its subnets are released.")]}
-      columns={[
-        col.name(),
-        col.project(),
-        col.text("Type", (n) => n.record.spec?.kind.case, 90),
-        col.tags("Subnets", (n) => n.record.spec?.kind.value?.subnets),
-        col.text("NICs", (n) => n.record.status?.interfaces, 70),
-        col.text("Warnings", (n) => [n.record.status?.problems, n.record.status?.warnings].flat().join("; ")),
-      ]}
-    />
-  );
-}
+const Networks = () => (
+  <ResourceList<"network">
+    kind={networks}
+    columns={[
+      col.text("Type", (n) => n.spec?.kind.case, 90),
+      col.tags("Subnets", (n) => n.spec?.kind.value?.subnets),
+      col.text("NICs", (n) => n.status?.interfaces, 70),
+      col.text("Warnings", (n) => [n.status?.problems, n.status?.warnings].flat().join("; ")),
+    ]}
+  />
+);
 
 function Addresses() {
   const rows = workloads().flatMap(({ meta, spec, status }) =>
@@ -96,64 +83,37 @@ function Addresses() {
   );
 }
 
-function parseTarget(text: string) {
-  const [machineId, ports = ""] = match(
-    text,
-    /^([^:]+)(?::((?:\d{1,5}(?:\/udp)?(?:,|$))+))?$/,
-    "target",
-    "MACHINE[:PORT[/udp],...]",
-  );
-  return { machineId, ports: commaList(ports).map((port) => ({ port: parseInt(port), udp: port.endsWith("/udp") })) };
-}
-
 const bridgedNetworks = (project: string) => [
   ...names(live.network.in(project).filter((n) => n.record.spec?.kind.case === "bridged")),
   ...(live.project.find(project)?.record.spec?.networkIds ?? []),
 ];
 
-function FloatingIPs() {
-  const to: Field = {
-    label: "Target",
-    flag: "to",
-    required: true,
-    suggestions: machineNames,
-    hint: "MACHINE[:PORT[/udp],...]",
-  };
-  const target = (f: Live<"floatingIp">) =>
-    [f.record.spec?.to?.machineId, f.record.spec?.to?.ports.map((p) => p.port + (p.udp ? "/udp" : "")).join()]
-      .filter(Boolean)
-      .join(":");
-  const floatingIPs = resourceKind("floatingIp", {
+export const floatingIps: Kind<"floatingIp"> = {
+  ...resourceKind("floatingIp", {
     command: "floating-ip",
+    list: "/networks/floating-ips",
     fields: () => ({
-      network: { label: "Bridged network", flag: "network", required: true, options: bridgedNetworks },
-      ip: { label: "IP address", type: "commas", flag: "ip", required: true },
-      to,
+      networkId: { label: "Bridged network", flag: "network", required: true, options: bridgedNetworks },
+      ips: { label: "IP addresses", flag: "ip", required: true },
+      "to.machineId": { label: "Target", flag: "to", required: true, danger: "Open connections to the address end." },
+      "to.ports": {},
     }),
-    spec: (v) => ({ networkId: v.network, ips: commaList(v.ip), to: parseTarget(v.to) }),
-  });
-  return (
-    <List<Live<"floatingIp">>
-      label="floating IPs"
-      rows={live.floatingIp.visible}
-      actions={[floatingIPs.create("Create floating IP")]}
-      columns={[
-        col.name(),
-        col.project(),
-        col.tags("Addresses", (f) => f.record.spec?.ips),
-        col.text("Target", target),
-        col.server((f) => f.record.status?.server),
-        col.text("Problem", (f) => f.record.status?.problem),
-      ]}
-      menu={(f) => [
-        floatingIPs.update(f.meta, "Change target", { to: { ...to, value: target(f) } }, (v) => ({
-          to: parseTarget(v.to),
-        })),
-        floatingIPs.remove(f.record, "Connections to the address are dropped."),
-      ]}
-    />
-  );
-}
+  }),
+  actions: (f) => [floatingIps.edit(f), floatingIps.remove(f, "Connections to the address are dropped.")],
+};
+
+const FloatingIPs = () => (
+  <ResourceList<"floatingIp">
+    kind={floatingIps}
+    columns={[
+      col.tags("Addresses", (f) => f.spec?.ips),
+      col.link("Target", (f) => f.spec?.to && { kind: "machine", name: f.spec.to.machineId, project: f.meta?.project }),
+      col.tags("Ports", (f) => f.spec?.to?.ports.map((p) => p.port + (p.udp ? "/udp" : ""))),
+      col.server((f) => f.status?.server),
+      col.text("Problem", (f) => f.status?.problem),
+    ]}
+  />
+);
 
 const trace = () =>
   action(rpc.network.traceNetwork, {

@@ -4,14 +4,14 @@ import { rpc } from "@/api/rpc";
 import { can, seesCluster } from "@/api/session";
 import { type Live, live } from "@/api/store";
 import { Role } from "@/gen/argon/v1/server_pb";
-import { action, type Actions, labelEditor, on, removal } from "@/lib/action";
+import { action, type Actions, labelsField, on, removal } from "@/lib/action";
 import { bytes, count, enumName, pairs } from "@/lib/format";
-import { lines, parseEnum } from "@/lib/parse";
+import { lines, parseEnum, parseLabels, removedKeys } from "@/lib/parse";
 import { leave } from "@/lib/router";
 import { HostDevices } from "@/pages/servers/devices";
 import { ObjectEvents } from "@/pages/events";
 import { powerActions } from "@/pages/machines/actions";
-import { machineColumns } from "@/pages/machines/list";
+import { useMachineColumns } from "@/pages/machines/list";
 import { Disks } from "@/pages/storage/page";
 import { ServerCharts } from "@/ui/charts";
 import { Bullets, Facts, Notices, Tags } from "@/ui/display";
@@ -26,6 +26,45 @@ export function serverState({ view, record }: Live<"server">): string {
 }
 
 const roleNames = (server: Live<"server">) => server.record.roles.map((role) => enumName(Role, role));
+
+function editLabels(server: Live<"server">) {
+  const before = pairs(server.meta.labels);
+  return action(rpc.server.setServer, {
+    ...on(server, "Edit labels", "server set"),
+    edit: true,
+    fields: { labels: { ...labelsField, value: before } },
+    command: (v) => [
+      "server",
+      "set",
+      server.name,
+      ...removedKeys(before, v.labels).flatMap((key) => ["--label", `${key}=`]),
+    ],
+    request: (v) => ({ name: server.name, labels: parseLabels(v.labels), removeLabels: removedKeys(before, v.labels) }),
+  });
+}
+
+const editAddresses = (server: Live<"server">) =>
+  action(rpc.server.setServer, {
+    ...on(server, "Edit addresses", "server set"),
+    description: "Change one address at a time. The server must already have the new address.",
+    edit: true,
+    fields: {
+      address: { label: "Address", flag: "address", required: true, value: server.record.address },
+      data: { label: "Data address", flag: "data-address", value: server.record.dataAddress || "none", required: true },
+    },
+    request: (v, { changed }) => ({
+      name: server.name,
+      address: changed.includes("address") ? v.address : "",
+      dataAddress: changed.includes("data") ? v.data : "",
+    }),
+  });
+
+const confirmOff = (server: Live<"server">) =>
+  action(rpc.server.confirmServerOff, {
+    ...on(server, "Confirm that it is off", "server confirm-off"),
+    danger: "The workloads that wait for this server start elsewhere. If it is still running, they run twice.",
+    done: ({ released }) => `Released: ${released.join(", ") || "none"}`,
+  });
 
 export function serverActions(server: Live<"server">): Actions {
   const { name, view } = server;
@@ -53,7 +92,9 @@ export function serverActions(server: Live<"server">): Actions {
       command: (v) => ["server", "set", name, "--roles", lines(v.roles).join()],
       request: (v) => ({ name, roles: lines(v.roles).map((role) => parseEnum(Role, role)) }),
     }),
-    action(rpc.server.setServer, labelEditor(server, "server")),
+    editLabels(server),
+    editAddresses(server),
+    !view.alive && confirmOff(server),
     action(rpc.server.removeServer, {
       ...removal(
         server,
@@ -84,6 +125,11 @@ function serverLog(server: string): LogSource {
 }
 
 const Logs = ({ name }: { name: string }) => <Log source={useMemo(() => serverLog(name), [name])} />;
+
+function Machines({ server }: { server: string }) {
+  const rows = live.machine.visible.filter((m) => m.status.serverName === server);
+  return <List label="machines" rows={rows} columns={useMachineColumns()} menu={powerActions} />;
+}
 
 export function ServerPage({ name }: { name: string }) {
   const server = live.server.find(name);
@@ -119,14 +165,7 @@ export function ServerPage({ name }: { name: string }) {
         base={`/servers/all/${name}`}
         tabs={{
           Summary: summary,
-          Machines: (
-            <List
-              label="machines"
-              rows={live.machine.visible.filter((m) => m.status.serverName === name)}
-              columns={machineColumns()}
-              menu={powerActions}
-            />
-          ),
+          Machines: <Machines server={name} />,
           Disks: seesCluster() && <Disks servers={[server]} />,
           Logs: can(rpc.server.readLog) && <Logs name={name} />,
           Devices: seesCluster() && <HostDevices server={name} />,

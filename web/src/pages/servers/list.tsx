@@ -1,17 +1,19 @@
 import { rpc } from "@/api/rpc";
-import { seesCluster } from "@/api/session";
+import { can, seesCluster } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
-import { Balance } from "@/gen/argon/v1/cluster_pb";
+import { Balance, type Token } from "@/gen/argon/v1/cluster_pb";
 import {
   type BalanceMove,
   type SimulateResponse,
   type SimulateResponse_Summary,
 } from "@/gen/argon/v1/cluster_service_pb";
-import { action } from "@/lib/action";
-import { bytes, compare, enumName } from "@/lib/format";
+import { action, on } from "@/lib/action";
+import { bytes, compare, cores, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines } from "@/lib/parse";
 import { serverActions, serverState } from "@/pages/servers/detail";
+import { DevicePools } from "@/pages/servers/devices";
+import { useUsage } from "@/ui/charts";
 import { col } from "@/ui/columns";
 import { Copyable, Facts, Failure, Notices, Time } from "@/ui/display";
 import { Form } from "@/ui/form";
@@ -20,9 +22,9 @@ import { type Column, List, Table } from "@/ui/table";
 
 export const serversByZone = () => live.server.all.toSorted((a, b) => compare(a.record.zone, b.record.zone));
 
-export function useServerColumns(): Column<Live<"server">>[] {
-  const { data } = useQuery(rpc.metrics.listUsage, { serversOnly: true }, { refreshMs: 15_000 });
-  const busyCpus = new Map(data?.usage.map((u) => [u.id, u.sample?.cpuCores]));
+function useServerColumns(): Column<Live<"server">>[] {
+  const usage = useUsage({ serversOnly: true });
+  const ifUp = <T,>(s: Live<"server">, value: T) => (s.view.alive ? value : undefined);
   const basic: Column<Live<"server">>[] = [
     col.name((s) => `/servers/all/${s.name}`),
     col.text("Zone", (s) => s.record.zone, 100),
@@ -32,13 +34,12 @@ export function useServerColumns(): Column<Live<"server">>[] {
   return [
     ...basic,
     col.text("Workloads", (s) => s.view.machines + s.view.instances, 100),
-    col.meter(
-      "CPUs busy",
-      (s) => [busyCpus.get(s.id), s.record.capacity?.cpus],
-      (n) => n.toLocaleString("en", { maximumFractionDigits: 1 }),
-    ),
-    col.meter("Memory allocated", (s) => [s.view.allocated?.memoryBytes, s.record.capacity?.memoryBytes]),
-    col.meter("Disk used", ({ view: { usage } }) => [usage && usage.totalBytes - usage.freeBytes, usage?.totalBytes]),
+    col.meter("CPUs busy", (s) => [ifUp(s, usage.get(s.id)?.cpuCores), s.record.capacity?.cpus], cores),
+    col.meter("Memory allocated", (s) => [ifUp(s, s.view.allocated?.memoryBytes ?? 0), s.record.capacity?.memoryBytes]),
+    col.meter("Disk used", ({ view: { usage, alive } }) => [
+      alive && usage ? usage.totalBytes - usage.freeBytes : undefined,
+      usage?.totalBytes,
+    ]),
   ];
 }
 
@@ -129,6 +130,30 @@ const simulate = () =>
     done: (r) => <Prediction of={r} />,
   });
 
+function JoinTokens() {
+  const { data, error } = useQuery(rpc.cluster.listTokens, {});
+  const remove = ({ id }: Token) =>
+    action(rpc.cluster.deleteToken, {
+      ...on({ name: id }, "Remove", "token rm"),
+      danger: "No further server can join with this token.",
+      request: () => ({ id }),
+    });
+  return (
+    <List<Token>
+      label="join tokens"
+      rows={data?.tokens}
+      error={error}
+      menu={(t) => [remove(t)]}
+      columns={[
+        col.text("ID", (t) => t.id),
+        col.time("Created", (t) => t.created),
+        col.time("Expires", (t) => t.expires),
+        col.text("Used by", (t) => t.usedBy),
+      ]}
+    />
+  );
+}
+
 export function ServersPage() {
   const columns = useServerColumns();
   const add = action(rpc.cluster.createToken, {
@@ -151,6 +176,8 @@ export function ServersPage() {
           Servers: (
             <List label="servers" rows={serversByZone()} columns={columns} menu={serverActions} actions={[add]} />
           ),
+          "Join tokens": can(rpc.cluster.listTokens) && <JoinTokens />,
+          "Device pools": <DevicePools />,
           Rebalancing: seesCluster() && <Rebalancing />,
           "What if": seesCluster() && <Form action={simulate()} />,
         }}

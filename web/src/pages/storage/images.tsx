@@ -1,14 +1,14 @@
 import { rpc } from "@/api/rpc";
-import { live, type Live, type Named, names } from "@/api/store";
+import { live, names } from "@/api/store";
 import { importImage, uploadImage } from "@/api/upload";
 import { TaskState } from "@/gen/argon/v1/task_service_pb";
-import { action, type Action, type Field, nameField, on, removal, type Values } from "@/lib/action";
-import { deleteAction, getAction } from "@/lib/resource";
+import { action, type Action, type Field, nameField, on, replicasField, type Values } from "@/lib/action";
+import { getAction, resourceKind } from "@/lib/resource";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { resolveImage } from "@/pages/storage/registries";
 import { TaskTable } from "@/pages/tasks";
 import { col } from "@/ui/columns";
 import { Facts } from "@/ui/display";
-import { List } from "@/ui/table";
 import { toastError } from "@/ui/toast";
 
 export const imagesOfFormat = (format: string) => (project: string) =>
@@ -58,14 +58,23 @@ export function imageImports(): Action[] {
   ];
 }
 
-const remove = (image: Named) =>
-  deleteAction("image", {
-    ...removal(image, "image", "All copies of the image are deleted."),
-    fields: {
-      flatten: { label: "First flatten the volumes that are based on the image", type: "checkbox", flag: "flatten" },
-    },
-    request: (v) => ({ name: image.name, flatten: !!v.flatten }),
-  });
+export const images: Kind<"image"> = {
+  ...resourceKind("image", {
+    command: "image",
+    list: "/storage/images",
+    fields: () => ({ replicas: replicasField, deletionProtection: {} }),
+  }),
+  actions: (image) => [
+    images.edit(image),
+    image.status?.config && showConfig(images.subject(image.meta!)),
+    images.remove(image, "All copies of the image are deleted.", {
+      fields: {
+        flatten: { label: "First flatten the volumes that are based on the image", type: "checkbox", flag: "flatten" },
+      },
+      request: (v) => ({ name: image.meta!.name, flatten: !!v.flatten }),
+    }),
+  ],
+};
 
 const pull = (): Action => ({
   label: "Pull image",
@@ -86,7 +95,7 @@ const prune = () =>
     done: ({ images }) => `Removed: ${images.map((i) => i.meta?.name).join(", ") || "none"}`,
   });
 
-const showConfig = (subject: Named) =>
+const showConfig = (subject: { name: string; project?: string }) =>
   getAction("image", {
     ...on(subject, "Show configuration", "image show"),
     done({ status }) {
@@ -123,22 +132,18 @@ export function Images() {
           (t) => t.record.state === TaskState.RUNNING || (t === imports.at(-1) && t.record.state === TaskState.FAILED),
         )}
       />
-      <List<Live<"image">>
-        label="images"
-        rows={live.image.visible}
+      <ResourceList<"image">
+        kind={images}
         actions={[...imageImports(), pull(), prune()]}
-        menu={(i) => [i.status.config && showConfig(i), remove(i)]}
         columns={[
-          col.name(),
           col.state((i) =>
-            i.meta.deleting ? "removing" : i.status.copies.every((c) => c.ready) ? "ready" : "copying",
+            i.meta?.deleting ? "removing" : i.status?.copies.every((c) => c.ready) ? "ready" : "copying",
           ),
-          col.project(),
-          col.text("Format", (i) => i.status.sourceFormat, 90),
-          col.size("Size", (i) => i.status.sizeBytes),
-          col.tags("Servers", (i) => i.status.servers),
-          col.text("Source", (i) => i.status.source),
-          col.time("Created", (i) => i.meta.created),
+          col.text("Format", (i) => i.status?.sourceFormat, 90),
+          col.size("Size", (i) => i.status?.sizeBytes),
+          col.tags("Servers", (i) => i.status?.servers),
+          col.text("Source", (i) => i.status?.source),
+          col.time("Created", (i) => i.meta?.created),
         ]}
       />
     </>

@@ -3,86 +3,20 @@ import { isClusterAdmin, seesCluster } from "@/api/session";
 import { type Live, live, names } from "@/api/store";
 import { type DiskView } from "@/gen/argon/v1/server_service_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
-import {
-  action,
-  type Actions,
-  creation,
-  encryptField,
-  nameField,
-  networkField,
-  on,
-  removal,
-  replicasField,
-  sizeField,
-  storeField,
-} from "@/lib/action";
-import { enumName, exactSize } from "@/lib/format";
-import { lines, parseSize } from "@/lib/parse";
-import { createAction, deleteAction, updateAction } from "@/lib/resource";
-import { backUp } from "@/pages/backups/actions";
-import { machineState } from "@/pages/machines/actions";
+import { action, type Actions, encryptField, on, replicasField } from "@/lib/action";
+import { enumName } from "@/lib/format";
+import { resourceKind } from "@/lib/resource";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { ExternalShares } from "@/pages/storage/external";
 import { Images } from "@/pages/storage/images";
 import { Orphans } from "@/pages/storage/orphans";
 import { Registries } from "@/pages/storage/registries";
+import { Shares } from "@/pages/storage/shares";
 import { Snapshots, Volumes } from "@/pages/storage/volumes";
 import { col } from "@/ui/columns";
 import { Bullets, Copyable } from "@/ui/display";
 import { Page, Tabs } from "@/ui/layout";
 import { List } from "@/ui/table";
-
-function shareActions(share: Live<"share">): Actions {
-  const { name, project, record } = share;
-  return [
-    updateAction("share", {
-      label: "Resize",
-      pin: share.pin,
-      project,
-      fields: { size: { label: "Size", required: true, value: exactSize(record.spec?.sizeBytes) } },
-      command: (v) => ["share", "resize", name, v.size],
-      request: (v) => ({ name, spec: { sizeBytes: parseSize(v.size) } }),
-    }),
-    action(rpc.share.createShareSnapshot, {
-      label: "Take snapshot",
-      pin: share.pin,
-      project,
-      fields: { name: nameField },
-      command: (v) => ["share", "snapshot", name, v.name || "NAME"],
-      request: (v) => ({ name, snapshot: v.name }),
-    }),
-    backUp("share", share),
-    deleteAction("share", removal(share, "share", "All files and snapshots in the share are lost.")),
-  ];
-}
-
-function Shares() {
-  const add = createAction("share", {
-    ...creation("share"),
-    fields: { name: nameField, size: sizeField, replicas: replicasField, store: storeField, network: networkField },
-    request: (v) => ({
-      name: v.name,
-      spec: { sizeBytes: parseSize(v.size), replicas: Number(v.replicas), store: v.store, networkId: v.network },
-    }),
-  });
-  return (
-    <List<Live<"share">>
-      label="shares"
-      rows={live.share.visible}
-      actions={[add]}
-      menu={shareActions}
-      columns={[
-        col.name(),
-        col.state((s) => machineState(s.status.fileServer)),
-        col.project(),
-        col.meter("Used", (s) => [s.status.usage?.usedBytes, s.record.spec?.sizeBytes]),
-        col.text("Address", (s) => s.status.addresses[0]),
-        col.tags("Used by", (s) => s.status.users),
-        col.tags("Snapshots", (s) => s.status.snapshots),
-        col.text("Problem", (s) => s.status.problem),
-      ]}
-    />
-  );
-}
 
 const diskName = (d: DiskView) => d.disk?.name || "main";
 
@@ -129,6 +63,20 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
       </>
     ),
   });
+  const setClass = (d: DiskView) =>
+    action(rpc.server.setDisk, {
+      ...on({ name: diskName(d) }, "Edit", `disk set ${d.server}`),
+      edit: true,
+      fields: {
+        class: {
+          label: "Class",
+          flag: "class",
+          value: d.disk?.class,
+          hint: "Volumes can require a class, such as ssd.",
+        },
+      },
+      request: (v) => ({ name: d.server, disk: diskName(d), class: v.class }),
+    });
   const remove = (d: DiskView) =>
     action(rpc.server.setDisk, {
       ...on({ name: diskName(d) }, "Remove", `disk rm ${d.server}`),
@@ -141,7 +89,7 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
       rows={servers.flatMap((s) => s.view.disks)}
       rowKey={(d) => `${d.server}/${diskName(d)}`}
       actions={[add]}
-      menu={(d) => [...keyActions(d), remove(d)]}
+      menu={(d) => [setClass(d), ...keyActions(d), remove(d)]}
       columns={[
         col.text("Disk", diskName, 100),
         col.server((d) => d.server),
@@ -166,46 +114,61 @@ export function Disks({ servers }: { servers: Live<"server">[] }) {
   );
 }
 
+const isConnection = (path: string) => /^(external\.|key|newUser)/.test(path);
+
+export const stores: Kind<"store"> = {
+  ...resourceKind("store", {
+    command: "store",
+    list: "/storage/stores",
+    applies: (path, _, store) => !isConnection(path) || !store?.status?.deployment,
+    fields: () => ({ replicas: replicasField, "external.monitors": { flag: "monitors" }, key: {} }),
+  }),
+  actions: (s) => [
+    stores.edit(s),
+    stores.remove(
+      s,
+      s.status?.deployment
+        ? "The Ceph cluster is destroyed."
+        : "The connection and its key are deleted. The Ceph cluster is unchanged.",
+    ),
+  ],
+};
+
 function Stores() {
-  const add = createAction("store", {
-    ...creation("store", "Create Ceph store"),
+  const connect = stores.create({
+    label: "Connect to Ceph",
+    command: (v) => ["store", "add", v.name || "NAME", "--conf", "ceph.conf", "--keyring", "FILE"],
+    script: () => undefined,
+    applies: (path) => !["disks", "encrypted", "replicas", "newUser"].includes(path),
+    fields: () => ({
+      "external.monitors": { required: true },
+      "external.user": { flag: "user", required: true },
+      key: { required: true },
+      "external.pool": { flag: "pool", required: true },
+      "external.fileSystem": { flag: "fs" },
+    }),
+  });
+  const deploy = stores.create({
+    label: "Create Ceph store",
     danger: "The devices are formatted.",
-    fields: {
-      name: nameField,
+    applies: (path) => !isConnection(path),
+    fields: () => ({
+      disks: { label: "Devices", flag: "disk", required: true },
       replicas: replicasField,
-      disks: { label: "Devices", type: "list", flag: "disk", required: true, hint: "One SERVER:PATH on each line." },
-      encrypt: encryptField,
-    },
-    request: (v) => ({
-      name: v.name,
-      spec: { disks: lines(v.disks), replicas: Number(v.replicas), encrypted: !!v.encrypt },
+      encrypted: encryptField,
     }),
   });
   return (
-    <List<Live<"store">>
-      label="stores"
-      rows={live.store.all}
+    <ResourceList<"store">
+      kind={stores}
       empty="No Ceph stores. Volumes use the built-in mirror and local stores."
-      actions={[add]}
-      menu={(s) => [
-        deleteAction(
-          "store",
-          removal(
-            s,
-            "store",
-            s.status.deployment
-              ? "The Ceph cluster is destroyed."
-              : "The connection and its key are deleted. The Ceph cluster is unchanged.",
-          ),
-        ),
-      ]}
+      actions={[connect, deploy]}
       columns={[
-        col.name(),
-        col.state((s) => enumName(StoreHealth, s.status.health)),
-        col.meter("Used", (s) => [s.status.usedBytes, s.status.usedBytes + s.status.availableBytes]),
-        col.text("Volumes", (s) => s.status.volumes, 90),
-        col.text("Shares", (s) => s.status.shares, 90),
-        col.text("Detail", (s) => s.status.detail),
+        col.state((s) => enumName(StoreHealth, s.status?.health)),
+        col.meter("Used", ({ status }) => [status?.usedBytes, status && status.usedBytes + status.availableBytes]),
+        col.text("Volumes", (s) => s.status?.volumes, 90),
+        col.text("Shares", (s) => s.status?.shares, 90),
+        col.text("Detail", (s) => s.status?.detail),
       ]}
     />
   );

@@ -1,13 +1,12 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { PullPolicy, type Registry } from "@/gen/argon/v1/image_pb";
-import { type Action, type Field, on, type Submission, type Values } from "@/lib/action";
+import { PullPolicy } from "@/gen/argon/v1/image_pb";
+import { type Field, type Submission, type Values } from "@/lib/action";
 import { bytes } from "@/lib/format";
-import { createAction, deleteAction, updateAction, useResources } from "@/lib/resource";
+import { resourceKind } from "@/lib/resource";
 import { currentProject } from "@/lib/router";
+import { type Kind, ResourceList } from "@/pages/resource";
 import { col } from "@/ui/columns";
-import { List } from "@/ui/table";
 import { toast } from "@/ui/toast";
 
 const pullPolicies: Record<string, PullPolicy> = {
@@ -34,56 +33,39 @@ export async function resolveImage({ image, pull, project }: Values, { onProgres
   return name;
 }
 
-const parseLogin = (v: Values) => ({
-  name: v.name.toLowerCase().replace(/^docker\.io$/, "index.docker.io"), // The API requires the canonical name.
-  spec: { username: v.username, password: v.password, caPem: v.ca, plainHttp: !!v.plain },
-});
-
-function logIn(project: string): Action {
-  const update = updateAction("registry", {
-    label: "Add registry",
-    project,
-    description: `All pulls in project ${project} use this login. It replaces the registry's earlier settings.`,
-    fields: {
-      name: { label: "Registry", required: true, hint: "HOST or HOST:PORT." },
-      username: { label: "User name", flag: "username", placeholder: "Anonymous" },
-      password: { label: "Password or token", type: "password", required: true, when: (v) => v.username },
-      ca: { label: "CA certificates", type: "document", hint: "PEM. Needed only for a private CA." },
-      plain: { label: "Allow unencrypted HTTP", type: "checkbox", flag: "plain-http", when: (v) => !v.ca },
-    },
-    command: (v) => ["registry", "login", v.name || "HOST", ...(v.ca ? ["--ca-file", "ca.pem"] : [])],
-    request: (v) => ({ ...parseLogin(v), paths: ["username", "password", "ca_pem", "plain_http"] }),
-  });
-  const create = createAction("registry", { ...update, request: parseLogin });
-  const run: Action["run"] = (...input) =>
-    update
-      .run(...input)
-      .catch((error) =>
-        ConnectError.from(error).code === Code.NotFound ? create.run(...input) : Promise.reject(error),
-      );
-  return { ...update, run };
-}
-
-const logOut = (name: string, project: string) =>
-  deleteAction("registry", {
-    ...on({ name, project }, "Remove", "registry logout"),
-    danger: "Later pulls from this registry are anonymous.",
-  });
+export const registries: Kind<"registry"> = {
+  ...resourceKind("registry", {
+    command: "registry",
+    list: "/storage/registries",
+    fields: () => ({
+      name: { label: "Registry", hint: "HOST or HOST:PORT." },
+      username: { label: "User name", placeholder: "Anonymous" },
+      password: { label: "Password or token", when: (v) => v.username },
+      caPem: { label: "CA certificates" },
+      plainHttp: { label: "Allow unencrypted HTTP", when: (v) => !v.caPem },
+      labels: { group: "General", flag: undefined },
+      deletionProtection: { group: "General", flag: undefined },
+    }),
+    // The API requires the canonical name.
+    prepare: (v) => ({ ...v, name: v.name?.toLowerCase().replace(/^docker\.io$/, "index.docker.io") }),
+  }),
+  actions: (r) => [
+    registries.edit(r),
+    registries.remove(r, "Later pulls from this registry are anonymous.", {
+      command: () => ["registry", "logout", r.meta!.name],
+    }),
+  ],
+};
 
 export function Registries() {
   const project = currentProject.value || "default";
-  const { rows, error } = useResources("registry", { project });
   return (
-    <List<Registry>
-      label="registries"
-      rows={rows}
-      error={error}
+    <ResourceList<"registry">
+      kind={registries}
+      project={project}
       empty={`Project ${project} has no registry logins.`}
-      actions={[logIn(project)]}
-      menu={(r) => [logOut(r.meta!.name, project)]}
+      actions={[registries.create({ label: "Add registry", command: (v) => ["registry", "login", v.name || "HOST"] })]}
       columns={[
-        col.text("Registry", (r) => r.meta?.name),
-        col.text("Project", () => project),
         col.text("User name", (r) => r.spec?.username),
         col.text("TLS", (r) => (r.spec?.plainHttp ? "optional" : r.spec?.caPem ? "private CA" : "system CAs")),
       ]}

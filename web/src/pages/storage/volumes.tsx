@@ -1,6 +1,8 @@
-import { pinned } from "@/api/client";
+import { pinned, stream } from "@/api/client";
 import { rpc } from "@/api/rpc";
-import { type Live, live, names, serverName } from "@/api/store";
+import { openSocket } from "@/api/socket";
+import { type Live, live, type Named, names, serverName } from "@/api/store";
+import { sendFile } from "@/api/upload";
 import {
   type Replica,
   ReplicaState,
@@ -11,30 +13,22 @@ import {
   VolumeHealth,
   VolumeStore,
 } from "@/gen/argon/v1/volume_pb";
-import {
-  action,
-  type Actions,
-  creation,
-  encryptField,
-  nameField,
-  on,
-  protectionField,
-  removal,
-  replicasField,
-  sizeField,
-  storeField,
-} from "@/lib/action";
-import { bytes, enumName, exactSize, sum } from "@/lib/format";
-import { parseSize } from "@/lib/parse";
-import { createAction, deleteAction, updateAction } from "@/lib/resource";
-import { leave, pathOf } from "@/lib/router";
+import { action, type Action, type Actions, nameField, on, replicasField, sizeField } from "@/lib/action";
+import { download } from "@/lib/download";
+import { bytes, enumName, sum } from "@/lib/format";
+import { createAction, resourceKind, updateAction } from "@/lib/resource";
+import { pathOf } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
 import { ObjectEvents } from "@/pages/events";
+import { storageFields } from "@/pages/machines/form";
+import { Configuration, UsedBy, Yaml } from "@/pages/resource";
 import { diskImages } from "@/pages/storage/images";
 import { col } from "@/ui/columns";
 import { Badge, Facts, Notices, orDash, ProgressBar, serverLink, Time, toneOf } from "@/ui/display";
 import { Card, NotFound, Page, Tabs } from "@/ui/layout";
+import { LinkedText, workloadOf } from "@/ui/links";
 import { List, Table, type TableProps } from "@/ui/table";
+import { toast } from "@/ui/toast";
 
 export const volumeState = (v: Live<"volume">) => enumName(VolumeHealth, v.status.health);
 
@@ -78,54 +72,23 @@ export const volumeColumns = (): TableProps<Live<"volume">>["columns"] => [
   },
 ];
 
-export const resizeVolume = (volume: Live<"volume">) =>
-  updateAction("volume", {
-    ...on(volume, "Resize", "volume resize"),
-    fields: { size: { label: "Size", required: true, value: exactSize(volume.status.sizeBytes) } },
-    command: (v) => ["volume", "resize", volume.name, v.size],
-    request: (v) => ({ name: volume.name, spec: { sizeBytes: parseSize(v.size) }, paths: ["size_bytes"] }),
-  });
+export const volumes = resourceKind("volume", {
+  command: "volume",
+  list: "/storage",
+  applies: (path) => path !== "allowDamage",
+  fields: (volume) => ({
+    sizeBytes: volume ? { hint: "A volume can only grow." } : sizeField,
+    image: { flag: "image", options: diskImages, hint: "" },
+    ...storageFields,
+    "storage.store": { ...storageFields["storage.store"], flag: volume ? undefined : "store" },
+    deletionProtection: {},
+  }),
+});
 
-function volumeActions(volume: Live<"volume">): Actions {
+function repairActions(volume: Live<"volume">): Actions {
   const { name, status } = volume;
+  const stale = status.replicas.filter((r) => r.state !== ReplicaState.IN_SYNC).map((r) => serverName(r.serverId));
   return [
-    action(rpc.snapshot.createSnapshot, {
-      label: "Take snapshot",
-      pin: volume.pin,
-      project: volume.project,
-      fields: { name: nameField },
-      command: (v) => ["snapshot", "create", name, v.name || "NAME"],
-      request: (v) => ({ volume: name, name: v.name }),
-    }),
-    backUp("volume", volume),
-    resizeVolume(volume),
-    updateAction("volume", {
-      ...on(volume, "Edit", "volume set"),
-      edit: true,
-      fields: {
-        replicas: { ...replicasField, placeholder: "Unchanged" },
-        protect: { ...protectionField, value: volume.meta.deletionProtection },
-      },
-      request: (v) => ({
-        name,
-        spec: { replicas: Number(v.replicas) },
-        paths: v.replicas ? ["replicas"] : [],
-        deletionProtection: !!v.protect,
-      }),
-    }),
-    action(rpc.volume.cloneVolume, {
-      ...on(volume, "Clone", "volume clone"),
-      fields: { name: nameField, linked: { label: "Linked clone", type: "checkbox", flag: "linked" } },
-      command: (v) => ["volume", "clone", name, v.name || "NEWNAME"],
-      request: (v) => ({ name, clone: v.name, linked: !!v.linked }),
-    }),
-    updateAction("volume", {
-      ...on(volume, "Rename", "volume rename"),
-      fields: { name: nameField },
-      command: (v) => ["volume", "rename", name, v.name || "NEWNAME"],
-      request: (v) => ({ name, newName: v.name }),
-      done: () => leave(pathOf("volumes", volume), "/storage"),
-    }),
     !!status.restore?.damaged &&
       updateAction("volume", {
         ...on(volume, "Finish restore with damage", "volume set"),
@@ -133,37 +96,108 @@ function volumeActions(volume: Live<"volume">): Actions {
         command: () => ["volume", "set", name, "--allow-damage"],
         request: () => ({ name, spec: { allowDamage: true } }),
       }),
-    action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
-    deleteAction("volume", {
-      ...removal(volume, "volume", `All data on this ${bytes(status.sizeBytes)} volume is lost.`),
-      done: () => leave(pathOf("volumes", volume), "/storage"),
-    }),
+    status.health === VolumeHealth.UNAVAILABLE &&
+      stale.length > 0 &&
+      action(rpc.volume.promoteReplica, {
+        ...on(volume, "Promote a stale replica", "volume promote"),
+        danger:
+          "The writes that this replica has missed are permanently lost. Wait for the other servers if they can return.",
+        fields: {
+          server: { label: "Server", required: true, options: stale },
+          accept: { label: "Accept the loss of data", type: "checkbox", flag: "accept-loss", required: true },
+        },
+        command: (v) => ["volume", "promote", name, v.server],
+        request: (v) => ({ volume: name, server: v.server, acceptLoss: !!v.accept }),
+        done: ({ lost }) => lost,
+      }),
   ];
 }
 
-export function Volumes() {
-  const add = createAction("volume", {
-    ...creation("volume"),
-    fields: {
-      name: nameField,
-      size: sizeField,
-      image: { label: "Image", flag: "image", options: diskImages },
-      replicas: replicasField,
-      store: storeField,
-      encrypt: encryptField,
-    },
-    request: (v) => ({
-      name: v.name,
-      spec: {
-        sizeBytes: parseSize(v.size),
-        image: v.image,
-        replicas: Number(v.replicas),
-        storage: { store: v.store, encrypted: !!v.encrypt },
-      },
+const exportVolume = ({ name, project }: Named): Action => ({
+  ...on({ name, project }, "Export", "volume export"),
+  method: rpc.volume.exportVolume,
+  description: "The volume is saved as a qcow2 file.",
+  command: () => ["volume", "export", name, `${name}.qcow2`],
+  async run(_, { onProgress }) {
+    async function* open(signal: AbortSignal) {
+      for await (const { part } of stream(
+        rpc.volume.exportVolume,
+        { volume: name, format: "qcow2" },
+        { project, signal },
+      ))
+        if (part.case === "data") yield { data: part.value };
+    }
+    await download(`${name}.qcow2`, open, onProgress);
+  },
+});
+
+const importVolume: Action = {
+  label: "Import volume",
+  method: rpc.volume.importVolume,
+  description: "Keep this tab open until the import has finished.",
+  fields: { name: nameField, file: { label: "Disk image", type: "file", required: true }, replicas: replicasField },
+  command: (v) => ["volume", "import", v.name || "NAME", v.file || "FILE"],
+  async run({ name, project, replicas }, { file, onProgress }) {
+    const socket = openSocket(rpc.volume.importVolume, project, ({ progress, warnings }) => {
+      onProgress(`${progress?.phase} ${bytes(progress?.doneBytes)}`);
+      warnings.forEach((warning) => toast(warning, "warn"));
+    });
+    socket.send({
+      part: { case: "header", value: { name, sizeBytes: BigInt(file!.size), replicas: Number(replicas) } },
+    });
+    await sendFile(socket, file!);
+    socket.end();
+    await socket.done;
+  },
+};
+
+function volumeMenu(volume: Live<"volume">): Actions {
+  const { name, status, record } = volume;
+  return [
+    backUp("volume", volume),
+    action(rpc.volume.cloneVolume, {
+      ...on(volume, "Clone", "volume clone"),
+      fields: { name: nameField, linked: { label: "Linked clone", type: "checkbox", flag: "linked" } },
+      command: (v) => ["volume", "clone", name, v.name || "NEWNAME"],
+      request: (v) => ({ name, clone: v.name, linked: !!v.linked }),
     }),
-  });
+    volumes.rename(record),
+    exportVolume(volume),
+    action(rpc.volume.scrubVolume, { ...on(volume, "Scrub", "volume scrub"), immediate: true }),
+    !!status.base &&
+      action(rpc.volume.flattenVolume, {
+        ...on(volume, "Flatten", "volume flatten"),
+        description: `The volume copies the data that it still needs from ${status.base}.`,
+      }),
+    !status.trusted &&
+      action(rpc.volume.trustVolume, {
+        ...on(volume, "Trust", "volume trust"),
+        danger: "Servers may then mount the volume for containers. A crafted file system can attack their kernels.",
+      }),
+    volumes.remove(record, `All data on this ${bytes(status.sizeBytes)} volume is lost.`),
+  ];
+}
+
+const volumeActions = (volume: Live<"volume">): Actions => [
+  ...repairActions(volume),
+  action(rpc.snapshot.createSnapshot, {
+    ...on(volume, "Take snapshot", "snapshot create"),
+    fields: { name: nameField },
+    command: (v) => ["snapshot", "create", volume.name, v.name || "NAME"],
+    request: (v) => ({ volume: volume.name, name: v.name }),
+  }),
+  volumes.edit(volume.record),
+];
+
+export function Volumes() {
   return (
-    <List label="volumes" rows={live.volume.visible} columns={volumeColumns()} menu={volumeActions} actions={[add]} />
+    <List
+      label="volumes"
+      rows={live.volume.visible}
+      columns={volumeColumns()}
+      menu={(v) => [...volumeActions(v), ...volumeMenu(v)]}
+      actions={[importVolume, volumes.create()]}
+    />
   );
 }
 
@@ -244,6 +278,45 @@ export function Snapshots({
   );
 }
 
+/** Lists the ranges that cannot be read, and those that a restore has filled with zeros. */
+function Damage({ volume: { status } }: { volume: Live<"volume"> }) {
+  const snapshotName = (id: number) => `Snapshot ${status.snapshots.find((s) => s.id === id)?.name ?? id}`;
+  const rows = [
+    ...status.damagedRanges.map(({ start, end, snapshotId }) => ({
+      start,
+      end,
+      state: "damaged",
+      in: snapshotId ? snapshotName(snapshotId) : "Current content",
+    })),
+    ...status.lostRanges.map(({ start, end }) => ({ start, end, state: "zeroed", in: "Current content" })),
+  ];
+  return (
+    rows.length > 0 && (
+      <Card title="Damaged ranges">
+        <p class="muted">
+          A damaged range fails to read until it is overwritten. Restore a backup, or roll back to a snapshot.
+        </p>
+        <Table<(typeof rows)[number]>
+          label="damaged ranges"
+          rows={rows}
+          rowKey={(r) => `${r.in}/${r.state}/${r.start}`}
+          columns={[
+            col.text("Offset in bytes", (r) => String(r.start)),
+            col.size("Length", (r) => r.end - r.start),
+            col.state((r) => r.state),
+            col.text("In", (r) => r.in),
+          ]}
+        />
+      </Card>
+    )
+  );
+}
+
+function isEncrypted({ serverId, disk }: Replica): string {
+  const view = live.server.get(serverId)?.view.disks.find((d) => (d.disk?.name ?? "") === disk);
+  return !view ? "" : view.disk?.keyId || view.disk?.encrypted ? "yes" : "no";
+}
+
 export function VolumePage({ project, name }: { project: string; name: string }) {
   const volume = live.volume.find(name, project);
   if (!volume) return <NotFound what={`Volume ${name}`} />;
@@ -256,6 +329,7 @@ export function VolumePage({ project, name }: { project: string; name: string })
         col.server((r) => serverName(r.serverId)),
         col.state((r) => enumName(ReplicaState, r.state)),
         col.text("Disk", (r) => r.disk || "main"),
+        col.text("Encrypted", isEncrypted, 100),
         col.time("Since", (r) => r.since),
         col.text("Reason", (r) => r.reason),
         {
@@ -266,28 +340,46 @@ export function VolumePage({ project, name }: { project: string; name: string })
       ]}
     />
   );
-  return (
-    <Page title={name} parent={["Storage", "/storage"]} state={volumeState(volume)} actions={volumeActions(volume)}>
-      <Notices items={[status.advice]} />
-      <Notices tone="idle" items={status.activity} />
-      <Card title="Details">
+  const workload =
+    workloadOf(status.attachment?.machineId ?? "") ??
+    (status.machine && { kind: "machine", name: status.machine, project });
+  const users = [...(workload ? [workload] : []), ...status.clones.map((name) => ({ kind: "volume", name, project }))];
+  const summary = (
+    <>
+      <Card title="Status">
         <Facts
           of={{
             Size: bytes(status.sizeBytes),
             Project: project,
             Store: status.store,
-            Encryption: volume.record.spec?.storage?.encrypted ? "Required" : "Optional",
             Primary: serverLink(serverName(status.attachment?.serverId)),
-            Base: status.base,
+            Base: status.base && <LinkedText text={status.base} project={project} />,
             "Last scrub": <Time at={status.scrub?.finishedAt} />,
           }}
         />
       </Card>
+      <Damage volume={volume} />
+      {replicas}
+      <Configuration field="volume" record={volume.record} omit={["sizeBytes"]} />
+      <UsedBy field="volume" record={volume.record} also={users} />
+    </>
+  );
+  return (
+    <Page
+      title={name}
+      parent={["Storage", "/storage"]}
+      state={volumeState(volume)}
+      actions={volumeActions(volume)}
+      menu={volumeMenu(volume)}
+    >
+      <Notices items={[status.advice]} />
+      <Notices tone="idle" items={status.activity} />
       <Tabs
         base={pathOf("volumes", volume)}
         tabs={{
-          Replicas: replicas,
+          Summary: summary,
           Snapshots: <Snapshots volumes={[volume]} />,
+          YAML: <Yaml field="volume" record={volume.record} />,
           Events: <ObjectEvents kind="volume" name={name} project={project} />,
         }}
       />

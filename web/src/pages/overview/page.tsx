@@ -6,22 +6,23 @@ import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
 import { VolumeHealth } from "@/gen/argon/v1/volume_pb";
 import { count, enumName } from "@/lib/format";
-import { preference } from "@/lib/hooks";
 import { currentProject, href, pathOf } from "@/lib/router";
+import { applyYaml } from "@/pages/apps/compose";
 import { appState } from "@/pages/apps/list";
 import { EventFeed } from "@/pages/events";
 import { machineState } from "@/pages/machines/actions";
+import { LatestIncident } from "@/pages/overview/incident";
+import { Servers } from "@/pages/overview/servers";
+import { Warnings } from "@/pages/overview/warnings";
 import { serverState } from "@/pages/servers/detail";
-import { serversByZone, useServerColumns } from "@/pages/servers/list";
 import { VolumeActivity, volumeState } from "@/pages/storage/volumes";
 import { runningTasks, TaskProgress } from "@/pages/tasks";
-import { Bullets, Link, Notices, toneOf } from "@/ui/display";
+import { Link, Notices, serverLink, toneOf } from "@/ui/display";
+import { LinkedText, Links } from "@/ui/links";
 import { type Tone } from "@/ui/toast";
 import { Card, Empty, Page } from "@/ui/layout";
-import { Table } from "@/ui/table";
 
 const maxListed = 8;
-const showWarnings = preference("show-warnings", "on");
 
 const needsAttention = (state: string) => ["warn", "bad"].includes(toneOf(state));
 
@@ -71,7 +72,7 @@ function NextFailure({ of }: { of: Survivability }) {
   const servers = live.server.all.filter((s) => s.view.alive);
   const load = (s: Live<"server">) => s.view.machines + s.view.instances;
   const busiest = servers.toSorted((a, b) => load(b) - load(a)).at(0);
-  const risks = servers.flatMap((s) => s.view.shutdownRisks.map((risk) => `Without ${s.name}: ${risk}`));
+  const risks = servers.flatMap(({ name, view }) => view.shutdownRisks.map((text) => ({ kind: "server", name, text })));
   return (
     <Card title="Cost of the next failure">
       <p class={`dot ${of.servers ? "good" : "warn"}`}>
@@ -82,16 +83,20 @@ function NextFailure({ of }: { of: Survivability }) {
       </p>
       {busiest && load(busiest) > 0 && (
         <p class="muted">
-          Losing {busiest.name}, the busiest server, interrupts {count(load(busiest), "workload")} and takes{" "}
+          Losing {serverLink(busiest.name)}, the busiest server, interrupts {count(load(busiest), "workload")} and takes{" "}
           {count(busiest.view.replicas, "replica")} offline.
         </p>
       )}
-      <Notices
-        items={[
-          ...of.criticalZones.map((zone) => `The cluster does not survive the loss of zone ${zone}.`),
-          ...risks,
-        ].slice(0, maxListed)}
-      />
+      <Notices items={of.criticalZones.map((zone) => `The cluster does not survive the loss of zone ${zone}.`)} />
+      <ul class="feed">
+        {[...Map.groupBy(risks, (risk) => risk.text)].slice(0, maxListed).map(([text, affected]) => (
+          <li key={text}>
+            <span>
+              Without <Links to={affected} />: <LinkedText text={text} />
+            </span>
+          </li>
+        ))}
+      </ul>
       {can(rpc.cluster.simulate) && <Link to="/servers/what-if">Simulate a failure</Link>}
     </Card>
   );
@@ -127,27 +132,18 @@ function Repairs() {
 
 export function OverviewPage() {
   const status = clusterStatus.value;
-  const serverColumns = useServerColumns();
   if (!status) return null;
   const [tone, sentence] = health(status);
   const events = recentEvents.value.filter(
     (e) => e.kind !== "audit" && (!currentProject.value || (e.project || "default") === currentProject.value),
   );
   return (
-    <Page title="Overview">
+    <Page title="Overview" actions={[applyYaml]}>
       <p class={`headline dot ${tone}`} role="status">
         {sentence}
       </p>
-      {status.warnings.length > 0 && (
-        <details
-          class="notice warn"
-          open={!!showWarnings.value}
-          onToggle={(e) => (showWarnings.value = e.currentTarget.open ? "on" : "")}
-        >
-          <summary>{count(status.warnings.length, "warning")}</summary>
-          <Bullets items={status.warnings} />
-        </details>
-      )}
+      <LatestIncident />
+      <Warnings status={status} />
       <div class="stats">
         <Stat label="Servers" to="/servers" states={live.server.all.map(serverState)} good="up" />
         <Stat
@@ -172,9 +168,7 @@ export function OverviewPage() {
           </a>
         )}
       </div>
-      <Card title="Servers by zone">
-        <Table label="servers" rows={serversByZone()} columns={serverColumns} />
-      </Card>
+      <Servers />
       <div class="split">
         <div class="stack">
           {status.survivability && <NextFailure of={status.survivability} />}

@@ -1,0 +1,71 @@
+import { type ComponentChildren } from "preact";
+import { live } from "@/api/store";
+import { caseOf, inProjects, resourcePath, watched } from "@/lib/kind";
+import { Link } from "@/ui/display";
+
+export interface Ref {
+  kind: string;
+  name: string;
+  project?: string;
+}
+
+/** Links to the page of a resource or a server. It shows only the name of a watched object that does not exist. */
+export function ResourceLink({
+  kind,
+  name,
+  project = "default",
+  children = name,
+}: Ref & { children?: ComponentChildren }) {
+  const field = caseOf(kind);
+  const inProject = field && inProjects(field) ? project || "default" : "default";
+  const entries = watched(field ?? kind);
+  const isLinked = entries ? entries.find(name, inProject) && (field || kind === "server") : field;
+  return isLinked ? <Link to={resourcePath(kind, { name, project })}>{children}</Link> : <>{children}</>;
+}
+
+const maxLinks = 12;
+
+/** Shows a list of links, and counts those that do not fit. */
+export function Links({ to }: { to: Ref[] }) {
+  return (
+    <span class="links">
+      {to.slice(0, maxLinks).map((ref, i) => (
+        <>
+          {i > 0 && ", "}
+          <ResourceLink {...ref} />
+        </>
+      ))}
+      {to.length > maxLinks && ` and ${to.length - maxLinks} more`}
+    </span>
+  );
+}
+
+/** The words after which the name of a server can stand without the word "server". */
+const beforeServer = ["on", "to", "from", "or", "and", "of", "without"];
+
+/** Links the names in a message of the cluster, which has them after their kinds, as in "volume db". */
+export function LinkedText({ text, project }: { text: string; project?: string }) {
+  const parts = text.split(/([a-zA-Z0-9](?:[\w.-]*\w)?)/);
+  let kind = "";
+  return (
+    <>
+      {parts.map((part, i) => {
+        if (i % 2 === 0) return part;
+        const before = parts[i - 2]?.toLowerCase();
+        const continuesList = parts[i - 1] === ", " && kind;
+        kind = continuesList || (beforeServer.includes(before) ? "server" : before?.replace(/s$/, ""));
+        const isKnown = (kind === "server" || caseOf(kind)) && watched(caseOf(kind) ?? kind);
+        return isKnown ? <ResourceLink kind={kind} name={part} project={project} /> : part;
+      })}
+    </>
+  );
+}
+
+/** Returns the workload that owns a machine record, which may be an instance or the file server of a share. */
+export function workloadOf(id: string): Ref | undefined {
+  const machine = live.machine.get(id);
+  const app = live.app.all.find((a) => a.status.instances.some((i) => i.meta?.id === id));
+  const share = live.share.all.find((s) => s.status.fileServer?.meta?.id === id);
+  const [kind, entry] = machine ? ["machine", machine] : app ? ["app", app] : ["share", share];
+  return entry && { kind, name: entry.name, project: entry.project };
+}
