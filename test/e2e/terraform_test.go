@@ -21,6 +21,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
+
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
@@ -37,7 +39,8 @@ type tofu struct {
 	env     []string
 }
 
-func startTofu(t *testing.T) tofu {
+// startTofu starts a cluster of three servers. They run the given executable, or else that of this tree.
+func startTofu(t *testing.T, binary string) tofu {
 	t.Helper()
 	harness.NeedRoot(t)
 	root := harness.Root(t)
@@ -47,7 +50,7 @@ func startTofu(t *testing.T) tofu {
 	}
 	plugin := filepath.Join(plugins, "terraform-provider-argon")
 	must(t, harness.Make(plugin, exec.Command("go", "build", "-C", filepath.Join(root, "terraform"), "-trimpath", "-o", plugin)))
-	c := imageCluster{harness.Up(t, devcluster.Options{Servers: 3, Netns: true}), t.TempDir()}
+	c := imageCluster{harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Binary: binary}), t.TempDir()}
 	c.prints("client create tofu certs", "")
 	c.write("tofurc", `provider_installation {
 		dev_overrides { "registry.terraform.io/argon-cluster/argon" = %q }
@@ -170,7 +173,7 @@ func (f *tofu) useExamples() {
 }
 
 // reimport forgets all resources, and imports them by their names.
-func (f tofu) reimport() {
+func (f tofu) reimport(want ...string) {
 	var state struct {
 		Resources []struct {
 			Mode, Type, Name string
@@ -186,14 +189,14 @@ func (f tofu) reimport() {
 	}
 	f.write("imports.tf", "%s", blocks.String())
 	f.locally("rm terraform.tfstate*")
-	f.applies("the import", "update argon_secret.database") // It sends the value, because secrets_version is new.
+	f.applies("the import", want...)
 	f.locally("rm imports.tf")
 }
 
 // TestTerraformExamples takes the provider's examples through changes, an import and the loss of a server.
 func TestTerraformExamples(t *testing.T) {
 	t.Parallel()
-	f := startTofu(t)
+	f := startTofu(t, "")
 	f.useExamples()
 	f.locally("mkdir -p root/sbin; cp $(command -v busybox) root/sbin/init; tar -C root -cf root.tar .")
 	f.prints("image import root root.tar --format root-disk", "")
@@ -262,7 +265,7 @@ func TestTerraformExamples(t *testing.T) {
 	undo()
 	f.refuses("machine", "cpus ", "labels = { a = null }\ncpus ", "null")
 
-	f.reimport()
+	f.reimport("update argon_secret.database") // It sends the value, because secrets_version is new.
 	f.edit("share", "office.id", "office.name")
 	f.edit("network", `"work"`, `"home"`)
 	f.edit("machine", "cpus ", "priority = \"low\"\ncpus ")
@@ -280,6 +283,76 @@ func TestTerraformExamples(t *testing.T) {
 		t.Errorf("the destruction does not name the volumes that the app leaves:\n%s", out)
 	}
 	if after := f.inventory(f.Other(lost.Name)); !slices.Equal(after, before) {
+		t.Errorf("after the destruction: got %q, want %q", after, before)
+	}
+}
+
+// TestTerraformUpgrade applies a configuration to an old cluster, which is then upgraded and rebalanced.
+func TestTerraformUpgrade(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "argon")
+	install(t, binaryAt(t, rollingUpgradeFrom), path)
+	f := startTofu(t, path)
+	f.prints("image import tiny "+harness.TinyImage(t), "")
+	f.locally("cp $(command -v busybox) .")
+	f.prints("image import box busybox --format app", "")
+	f.prints("cluster set --balance off", "")
+	f.write("main.tf", `resource "argon_network" "lab" {
+		name    = "lab"
+		overlay = {}
+	}
+	resource "argon_machine" "vm" {
+		count        = 3
+		name         = "vm${count.index}"
+		image        = "tiny"
+		on           = "s1"
+		memory_bytes = "128MiB"
+		stop_timeout = "1s"
+		rebalance    = "always"
+		networks     = [{ network_id = argon_network.lab.id }]
+	}
+	resource "argon_app" "db" {
+		name     = "db"
+		volumes  = [{ name = "data", path = "/data", size_bytes = "32MiB" }]
+		template = { stop_timeout = "1s", container = { image_id = "box", arguments = ["sleep", "9999"] } }
+	}`)
+	f.run("apply -auto-approve")
+
+	install(t, harness.Binary(t), path)
+	for _, s := range f.Servers() {
+		replaceDaemon(f.Cluster, s, (*devcluster.Server).Reload)
+	}
+	f.Eventually("the upgrade is finished", func() bool {
+		_, err := f.S(1).Exec(t.Context(), "upgrade", "finish")
+		return err == nil
+	})
+	f.plans("after an upgrade")
+
+	f.prints("balance run", "")
+	f.Eventually("a machine has left s1", func() bool {
+		return slices.ContainsFunc([]string{"vm0", "vm1", "vm2"}, func(name string) bool { return f.Running(f.S(1), name) != "s1" })
+	})
+	f.plans("after a rebalance")
+}
+
+// TestTerraformStore deploys Ceph, and creates a volume there.
+func TestTerraformStore(t *testing.T) {
+	cephtest.Require(t)
+	f := startTofu(t, "")
+	f.write("main.tf", `resource "argon_store" "ceph" {
+		name  = "ceph"
+		disks = ["s1:%s"]
+	}
+	resource "argon_volume" "data" {
+		name       = "data"
+		size_bytes = "16MiB"
+		storage    = { store = argon_store.ceph.name }
+	}`, cephtest.Device(t, osdBytes))
+	before := f.inventory(f.S(1))
+	f.applies("the creation", "create argon_store.ceph", "create argon_volume.data")
+	f.reimport()
+	f.run("destroy -auto-approve")
+	if after := f.inventory(f.S(1)); !slices.Equal(after, before) {
 		t.Errorf("after the destruction: got %q, want %q", after, before)
 	}
 }
@@ -316,7 +389,7 @@ var requestID = regexp.MustCompile(`[A-Z2-7]{26}`)
 // TestTerraformInterruptions requires that no fault leaves a duplicate or an untracked resource.
 func TestTerraformInterruptions(t *testing.T) {
 	t.Parallel()
-	f := startTofu(t)
+	f := startTofu(t, "")
 	before := len(f.inventory(f.S(2)))
 	tracks := func(when string, want int) {
 		t.Helper()

@@ -73,7 +73,7 @@ var Long = []string{
 	// These tests build and boot Debian in containers.
 	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport", "TestSystemContainerOnDebian",
 	// These tests run OpenTofu, as `make test-terraform` does.
-	"TestTerraformExamples", "TestTerraformInterruptions",
+	"TestTerraformExamples", "TestTerraformInterruptions", "TestTerraformUpgrade", "TestTerraformStore",
 	// These tests use third-party clients.
 	"TestOpenAPIClient", "TestAnsibleInventory",
 	// These tests drive a browser for several minutes.
