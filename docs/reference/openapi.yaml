@@ -8342,6 +8342,10 @@ components:
         updateMask:
           format: protobuf-fieldmask
           type: string
+        validateOnly:
+          description: Return the response or the error of the real call, and change
+            nothing.
+          type: boolean
       type: object
     SetClusterResponse:
       properties:

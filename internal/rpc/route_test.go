@@ -77,3 +77,15 @@ func TestRouteNeedsTheGrantsOfItsApp(t *testing.T) {
 	route = resourceField("route", `"name": "a"`, `{"host": "a.example.com", "app": "stalled", "port": 22}`)
 	editor.fails("an instance uses the host network", "CreateResource", "{%s}", route)
 }
+
+func TestOnlyAdminsControlAnAppThatCanPoseAsTheHost(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Admin, "default")
+	w.root.ok("UpdateProject", `{"name": "default", "spec": {"hostAccess": ["HOST_ACCESS_HOST_NETWORK"]}}`)
+	const spec = `{"template": {"container": {"imageId": "app", "hostNetwork": true}}}`
+	editor.create("app", "own", spec)
+	w.root.create("app", "dns", spec)
+	w.root.create("app", "plain", `{"template": {"container": {"imageId": "app"}}}`)
+	editor.fails("admin's app", "UpdateApp", `{"name": "dns", "spec": {"instances": 2}}`)
+	editor.fails("admin's app", "UpdateApp", `{"name": "plain", "updateMask": "spec.template.networks,spec.template.container", "spec": %s}`, spec)
+}

@@ -221,6 +221,7 @@ func TestTerraformExamples(t *testing.T) {
 	f.refuses("firewall_rule", `"deny"`, `"drop"`, "want one of allow, deny")
 	f.refuses("machine", "cpus ", "firmware = \"uefi\"\ncpus ", "stopped")
 	f.refuses("network", `"10.20.0.0/24"`, `"10.21.0.0/33"`, "subnet")
+	f.refuses("volume", "replicas ", "image = \"missing\"\nreplicas ", "would destroy data")
 	undo := f.edit("floating_ip", "10.91.0.70", "10.91.0.71")
 	f.plans("a new address", "delete+create argon_floating_ip.db")
 	undo()
@@ -291,11 +292,11 @@ func TestTerraformExamples(t *testing.T) {
 func TestTerraformUpgrade(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "argon")
-	install(t, binaryAt(t, rollingUpgradeFrom), path)
+	install(t, binaryAt(t, providerFrom), path)
 	f := startTofu(t, path)
 	f.prints("image import tiny "+harness.TinyImage(t), "")
 	f.locally("cp $(command -v busybox) .")
-	f.prints("image import box busybox --format app", "")
+	f.prints("image import busybox busybox --format app", "")
 	f.prints("cluster set --balance off", "")
 	f.write("main.tf", `resource "argon_network" "lab" {
 		name    = "lab"
@@ -314,7 +315,7 @@ func TestTerraformUpgrade(t *testing.T) {
 	resource "argon_app" "db" {
 		name     = "db"
 		volumes  = [{ name = "data", path = "/data", size_bytes = "32MiB" }]
-		template = { stop_timeout = "1s", container = { image_id = "box", arguments = ["sleep", "9999"] } }
+		template = { stop_timeout = "1s", container = { image_id = "busybox", arguments = ["sleep", "9999"] } }
 	}`)
 	f.run("apply -auto-approve")
 

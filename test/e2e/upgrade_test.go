@@ -66,6 +66,8 @@ func TestMixedVersionCluster(t *testing.T) {
 const (
 	// rollingUpgradeFrom can share a cluster with this version.
 	rollingUpgradeFrom = "0a0f76ce"
+	// providerFrom is the oldest version that the Terraform provider can manage.
+	providerFrom = "f99cc63b"
 	// carryOverFrom wrote the oldest catalogs and backups that this version reads.
 	carryOverFrom = "7ab58a18"
 )

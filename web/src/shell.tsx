@@ -3,6 +3,7 @@ import { errorText } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { can, hasRoles, logOut, userName } from "@/api/session";
 import { clusterStatus, connection, live, names, syncCount, watchCluster } from "@/api/store";
+import { type Server, VoterRole } from "@/gen/argon/v1/server_pb";
 import { preference, useAbortable } from "@/lib/hooks";
 import { type Case, kindOf, plural } from "@/lib/kind";
 import { currentPath, currentProject, href, navigate } from "@/lib/router";
@@ -160,6 +161,30 @@ function focusSearch(event: KeyboardEvent) {
   document.querySelector<HTMLElement>("input[type=search]")?.focus();
 }
 
+/** Offers the other servers, because the one that serves this page may be lost. Each needs its own login. */
+function Disconnected() {
+  const originOf = ({ address, apiPort }: Server) =>
+    `https://${address.includes(":") ? `[${address}]` : address}:${apiPort}`;
+  const others = live.server.all.filter(
+    (s) =>
+      s.record.voterRole === VoterRole.VOTER &&
+      URL.canParse(originOf(s.record)) &&
+      originOf(s.record) !== location.origin,
+  );
+  return (
+    <p class="notice warn banner" role="alert">
+      Disconnected from the cluster. This page may be out of date. Reconnecting…
+      {others.length > 0 && " If this server is down, log in to another:"}
+      {others.map((s) => (
+        <>
+          {" "}
+          <a href={originOf(s.record)}>{s.name}</a>
+        </>
+      ))}
+    </p>
+  );
+}
+
 export function Shell() {
   useAbortable(watchCluster, []);
   useAbortable((signal) => addEventListener("keydown", focusSearch, { signal }), []);
@@ -170,11 +195,7 @@ export function Shell() {
       </a>
       <Sidebar />
       <main id="content" class="stack" tabIndex={-1}>
-        {connection.value === "disconnected" && hasRoles() && (
-          <p class="notice warn banner" role="alert">
-            Disconnected from the cluster. This page may be out of date. Reconnecting…
-          </p>
-        )}
+        {connection.value === "disconnected" && hasRoles() && <Disconnected />}
         <Content />
       </main>
     </div>

@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync, truncateSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { createServer as createTlsServer, type Server } from "node:https";
 import { type AddressInfo } from "node:net";
 import { expect, type Page } from "@playwright/test";
 import {
@@ -173,6 +174,8 @@ test("a volume is imported, cloned and exported", async ({ page }) => {
 
 test("apps, buses and shares", async ({ page }) => {
   argon("image", "import", "busybox", setting("BUSYBOX"), "--format", "app");
+  await page.goto("/storage/images");
+  await perform(page, "Pull image", { Reference: "busybox" });
   await page.goto("/apps/secrets");
   await perform(page, "Create secret", { Name: "key", Value: "één" });
   await page.goto("/apps");
@@ -248,6 +251,70 @@ test("servers, disks and join tokens", async ({ page }) => {
   } finally {
     execFileSync("losetup", ["--detach", device]);
   }
+});
+
+test("a task is inspected and canceled", async ({ page }) => {
+  writeFileSync(scratch("large.raw"), "start");
+  truncateSync(scratch("large.raw"), 1 << 30);
+  await page.route("**/WriteUpload", () => {}); // The upload stalls.
+  await page.goto("/storage/images");
+  await perform(page, "Upload image", { Name: "large", Type: "raw", File: scratch("large.raw") });
+  const menu = page.getByRole("button", { name: /^Actions for .*large/ });
+  await menu.click();
+  await button(page, "Show details").click();
+  await expect(page.locator("dialog")).toContainText("Started by");
+  await button(page, "Close").click();
+  await menu.click();
+  await perform(page, "Cancel task");
+  await expect(page.getByRole("progressbar")).toHaveCount(0);
+});
+
+test("a certificate is installed, and an identity provider is configured", async ({ page, baseURL }) => {
+  const [key, cert, address] = [scratch("key.pem"), scratch("cert.pem"), setting("CLIENT_ADDRESS")];
+  const names = `subjectAltName=IP:${new URL(baseURL!).hostname},IP:${address}`;
+  const options = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=issuer".split(" ");
+  execFileSync("openssl", [...options, "-addext", names, "-keyout", key, "-out", cert], { stdio: "pipe" });
+  const pem = { key: readFileSync(key, "utf8"), cert: readFileSync(cert, "utf8") };
+  const issuer = () => `https://${address}:${(provider.address() as AddressInfo).port}`;
+  const provider: Server = createTlsServer(pem, (_, response) =>
+    response.end(
+      JSON.stringify({
+        issuer: issuer(),
+        authorization_endpoint: issuer(),
+        token_endpoint: issuer(),
+        jwks_uri: issuer(),
+      }),
+    ),
+  );
+  await once(provider.listen(0, address).unref(), "listening");
+  await page.goto("/settings");
+  expect(
+    readFileSync(await downloaded(page, () => button(page, "Download the cluster's CA").click()), "utf8"),
+  ).toContain("BEGIN CERT");
+  await perform(page, "Configure", { "Issuer URL": issuer(), "Client ID": "argon", "CA certificates (PEM)": pem.cert });
+  await expect(fact(page, "Issuer")).toHaveText(issuer());
+  await perform(page, "Disable");
+  await perform(page, "Install certificate", { "Certificate chain (PEM)": pem.cert, "Private key (PEM)": pem.key });
+  await expect(fact(page, "Certificate issuer")).toContainText("issuer");
+});
+
+test("a stale replica is promoted", async ({ page }) => {
+  for (const server of ["s2", "s3"]) argon("server", "set", server, "--label", "holds=stale");
+  await openMachine(page, "stale", "--only-on", "holds=stale", "--replicas", "2", "--on", "s1");
+  await page.goto("/volumes/default/stale");
+  await expectState(page, "healthy");
+  dev("kill", "s2");
+  await expectState(page, "degraded");
+  await expect(async () => argon("machine", "restart", "stale", "--force")).toPass();
+  await expect(row(page, "s2")).toContainText("out of sync");
+  argon("machine", "stop", "stale", "--force");
+  dev("kill", "s3");
+  dev("start", "s2");
+  await expectState(page, "unavailable");
+  await perform(page, "Promote a stale replica", { Server: "s2", "Accept the loss of data": "on" });
+  await expectState(page, "degraded");
+  dev("start", "s3");
+  await expectState(page, "healthy");
 });
 
 test("maintenance of the cluster", async ({ page }) => {

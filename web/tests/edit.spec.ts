@@ -18,6 +18,7 @@ import {
   link,
   logInAsAdmin,
   perform,
+  performOn,
   review,
   row,
   setting,
@@ -65,7 +66,7 @@ const documents = `
 {kind: app, name: web, spec: {template: {container: {imageId: busybox, arguments: [sh, -c, "trap exit TERM\\nwhile sleep 1; do :; done", ""], secrets: [{name: key, variable: KEY}]}}}}
 {kind: app, name: cron, spec: {job: {schedule: "@yearly"}, template: {container: {imageId: busybox}}}}
 {kind: firewall, name: rule, spec: {networkId: lab, action: allow}}
-{kind: floating-ip, name: ip, spec: {networkId: lan, ips: [10.90.0.201], to: {machineId: vm}}}
+{kind: floating-ip, name: ip, spec: {networkId: lan, ips: [10.90.0.201], to: {machineId: vm, ports: [{port: 80}]}}}
 {kind: domain, name: example.com}
 {kind: route, name: www, spec: {host: www.example.com, app: web, port: 80}}
 {kind: notifier, name: hook, spec: {webhookUrl: "https://192.0.2.9/hook"}}
@@ -260,18 +261,58 @@ test("an error appears beside its field", async ({ page }) => {
 test("a conflicting edit loses nobody's input", async ({ page }) => {
   await page.goto("/machines/default/vm");
   await button(page, "Edit").click();
-  await submit(page, { vCPUs: "2", Labels: "mine=1" });
+  await submit(page, { vCPUs: "2", Labels: "both=mine\nmine=1" });
   await expect(review(page)).toBeVisible();
-  argon("machine", "set", "vm", "--cpus", "3", "--memory", "320MiB", "--label", "theirs=1");
+  argon("machine", "set", "vm", "--cpus", "3", "--memory", "320MiB", "--label", "theirs=1", "--label", "both=theirs");
   await button(page, "Save").click();
-  await expect(page.locator('[data-field="cpus"]')).toContainText("changed this to 3");
+  await expect(page.locator('[data-field="cpus"]')).toContainText("changed to: 3");
+  await expect(page.locator('[data-field="memoryBytes"]')).toContainText("changed to: 320MiB");
   await expect(page.getByLabel("vCPUs", { exact: true })).toHaveValue("2");
   await inspect(page, "conflict");
   await submit(page);
   await button(page, "Save").click();
   await expect(fact(page, "CPUs")).toHaveText("2");
   await expect(fact(page, "Memory")).toHaveText("320 MiB");
-  await expect(fact(page, "Labels")).toHaveText("mine=1theirs=1");
+  await expect(fact(page, "Labels")).toHaveText("both=minemine=1theirs=1");
+});
+
+test("a form follows the rename of its resource, and notices that of a reference", async ({ page }) => {
+  argon("volume", "create", "first", "--size", "16MiB", "--replicas", "1");
+  argon("machine", "create", "early", "--volume", "first", "--stopped");
+  await page.goto("/machines");
+  await button(page, "Actions for early").click();
+  await button(page, "Edit").click();
+  await fill(page, { vCPUs: "2" });
+  argon("machine", "rename", "early", "late");
+  argon("volume", "rename", "first", "second");
+  await expect(row(page, "late")).toHaveCount(1);
+  await submit(page);
+  await expect(page.locator('[data-field="volumeIds"]')).toContainText("changed to: second");
+  await submit(page);
+  await button(page, "Save").click();
+  await expect.poll(() => specOf("machine", "late")).toContain("cpus: 2");
+});
+
+test("the settings have a dry run, and a stored secret can be removed", async ({ page }) => {
+  await page.goto("/settings");
+  await button(page, "Edit").click();
+  await submit(page, { "CPU overcommit": "8", Lease: "1ms" });
+  await expect(page.locator('[data-field="lease"]').getByRole("alert")).toContainText("invalid lease");
+  await submit(page, { Lease: "4s" });
+  await expect(review(page)).toBeVisible();
+  expect(argon("cluster", "show", "-o", "json")).not.toContain('"4s"');
+  await page.goto("/registries/default/registry.example.com%3A5000");
+  await button(page, "Edit").click();
+  await submit(page, { "Remove: Password or token": "on" });
+  await expect(page.getByRole("alert")).toContainText("must be given together");
+});
+
+test("the equivalent command has no control characters", async ({ page }) => {
+  argon("machine", "set", "vm", "--label", "evil=a\x7f\x7f; id");
+  await page.goto("/machines/default/vm");
+  await button(page, "Edit").click();
+  await fill(page, { Labels: `${await page.getByLabel("Labels", { exact: true }).inputValue()}\nmore=1` });
+  await expect(page.locator("dialog details code")).toContainText("a\\u007f\\u007f; id");
 });
 
 test("an open dialog does not act on another resource with the same name", async ({ page }) => {
@@ -329,4 +370,29 @@ test("documents are applied after a review", async ({ page }) => {
   await submit(page);
   await expect(page.locator("dialog")).toContainText("The changes are applied");
   expect(argon("network", "ls")).toContain("pasted");
+});
+
+test("the remaining kinds are created and removed", async ({ page }) => {
+  for (const [path, label, input] of [
+    ["/networks", "Create network", { Subnets: "10.77.0.0/24", "Block outbound traffic": "on" }],
+    [
+      "/networks/floating-ips",
+      "Create floating IP",
+      { "Bridged network": "lan", "IP addresses": "10.90.0.202", Target: "vm", Ports: [{ Port: "22" }] },
+    ],
+    ["/networks/firewall", "Create firewall rule", { Network: "lab", Action: "allow" }],
+    ["/servers/device-pools", "Create device pool", { "USB IDs": "0529:0001" }],
+    ["/storage/external-shares", "Create external share", { "SMB share": "//nas/a", "User name": "a", Password: "b" }],
+    ["/storage/registries", "Add registry", { "Allow unencrypted HTTP": "on", "Skip check": "on" }],
+    ["/networks/domains", "Create domain", {}],
+    ["/access", "Create project", {}],
+    ["/access/groups", "Create group", { Roles: [{ Role: "viewer", Project: "shop" }] }],
+    ["/apps/secrets", "Create secret", { Value: "a" }],
+  ] as [string, string, Input][]) {
+    const name = /domain|registry/.test(label) ? "new.example.org" : "new";
+    await page.goto(path);
+    await perform(page, label, { [label === "Add registry" ? "Registry" : "Name"]: name, ...input });
+    await performOn(page, name, "Remove");
+    await expect(row(page, name)).toHaveCount(0);
+  }
 });

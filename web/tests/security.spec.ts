@@ -10,10 +10,12 @@ import {
   expectAccessible,
   expectInertMarkup,
   fill,
+  link,
   logInAsAdmin,
   loginLink,
   markup,
   password,
+  perform,
   row,
   submit,
   test,
@@ -96,6 +98,9 @@ test("a user without roles enables TOTP and logs in with it", async ({ page }) =
   await submit(page, { User: "tom", Password: password });
   await submit(page, { "Authenticator code": totpCode(secret, 1) });
   await expect(page.getByText("No access yet")).toBeVisible();
+  await link(page, "tom").click();
+  await perform(page, "Disable TOTP", { "Current password": password });
+  await expect(button(page, "Enable TOTP")).toBeVisible();
 });
 
 test("markup in a name is shown as text", async ({ page }) => {

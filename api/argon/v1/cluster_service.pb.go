@@ -274,9 +274,11 @@ func (x *CatalogUsage) GetFull() bool {
 // SetClusterRequest changes the settings named in update_mask. A named field that is unset in
 // settings is reset to its default.
 type SetClusterRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Settings      *Settings              `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
-	UpdateMask    *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Settings   *Settings              `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,2,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	// Return the response or the error of the real call, and change nothing.
+	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +325,13 @@ func (x *SetClusterRequest) GetUpdateMask() *fieldmaskpb.FieldMask {
 		return x.UpdateMask
 	}
 	return nil
+}
+
+func (x *SetClusterRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
 }
 
 type SetClusterResponse struct {
@@ -4260,11 +4269,12 @@ const file_argon_v1_cluster_service_proto_rawDesc = "" +
 	"quotaBytes\x12\x1d\n" +
 	"\n" +
 	"file_bytes\x18\x03 \x01(\x04R\tfileBytes\x12\x12\n" +
-	"\x04full\x18\x04 \x01(\bR\x04full\"\x80\x01\n" +
+	"\x04full\x18\x04 \x01(\bR\x04full\"\xa5\x01\n" +
 	"\x11SetClusterRequest\x12.\n" +
 	"\bsettings\x18\x01 \x01(\v2\x12.argon.v1.SettingsR\bsettings\x12;\n" +
 	"\vupdate_mask\x18\x02 \x01(\v2\x1a.google.protobuf.FieldMaskR\n" +
-	"updateMask\"A\n" +
+	"updateMask\x12#\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"A\n" +
 	"\x12SetClusterResponse\x12+\n" +
 	"\acluster\x18\x01 \x01(\v2\x11.argon.v1.ClusterR\acluster\"\x8a\x01\n" +
 	"\bHaStatus\x122\n" +

@@ -181,6 +181,8 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 		return "an app with devices of its server"
 	case spec.GetContainer().GetHostNetwork() && len(spec.GetShares()) > 0: // Its root is user 0 for the server's sockets.
 		return "an app with both shares and the host network"
+	case spec.GetContainer().GetHostNetwork() && record.MayPoseAsHost(r.(record.Workload)): // It can bind the ports of HTTPS and DNS.
+		return "an admin's app in the host network"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
 	}

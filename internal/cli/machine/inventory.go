@@ -46,7 +46,13 @@ the machine's first address.`,
 	return cmd
 }
 
-var notInGroupName = regexp.MustCompile(`[^A-Za-z0-9]`)
+var (
+	notInGroupName = regexp.MustCompile(`[^A-Za-z0-9]`)
+	// safeKey matches the keys of labels that are neither templates nor markers, because Ansible cannot quote a key.
+	safeKey = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._/-]*$`)
+	// ansibleNames have a meaning in Ansible. A machine with such a name would get the tasks for the operator's own host.
+	ansibleNames = []string{"localhost", "all", "ungrouped"}
+)
 
 // inventory returns the output of an inventory script. Every server has the published ports, so any one will do. See
 // https://docs.ansible.com/ansible/latest/dev_guide/developing_inventory.html.
@@ -58,7 +64,7 @@ func inventory(machines []*argonv1.Machine, server string) map[string]any {
 			continue
 		}
 		host, project := meta.GetName(), record.ProjectName(meta.GetProject())
-		if meta.GetProject() != "" {
+		if meta.GetProject() != "" || slices.Contains(ansibleNames, host) {
 			host += "." + project
 		}
 		groups := []string{"project_" + project, "state_" + record.FormatEnum(client.State(m))}
@@ -81,7 +87,9 @@ func hostVariables(m *argonv1.Machine, server string) map[string]any {
 	literal := func(text string) any { return map[string]string{"__ansible_unsafe": text} }
 	labels := map[string]any{}
 	for key, value := range m.GetMeta().GetLabels() {
-		labels[key] = literal(value)
+		if safeKey.MatchString(key) {
+			labels[key] = literal(value)
+		}
 	}
 	variables := map[string]any{
 		"argon_name": m.GetMeta().GetName(), "argon_project": record.ProjectName(m.GetMeta().GetProject()), "argon_labels": labels,

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -211,14 +212,14 @@ func rewrite(r *httputil.ProxyRequest) {
 // claimsOrigin reports whether backends trust a header, in canonical form, to come from a proxy. CGI and PHP do not
 // distinguish other punctuation from a hyphen, and CGI turns Proxy into HTTP_PROXY (CVE-2016-5385).
 func claimsOrigin(name string) bool {
-	if !strings.HasPrefix(name, "X") && !strings.HasPrefix(name, "Client") && !strings.HasPrefix(name, "True") {
+	if !slices.ContainsFunc([]string{"X", "Client", "True", "Forwarded"}, func(p string) bool { return strings.HasPrefix(name, p) }) {
 		return name == "Proxy"
 	}
 	switch name = strings.Map(toHyphenOrLower, name); name {
-	case "x-real-ip", "x-original-url", "x-rewrite-url", "client-ip", "x-client-ip", "x-cluster-client-ip", "true-client-ip":
+	case "x-real-ip", "x-rewrite-url", "client-ip", "x-client-ip", "x-cluster-client-ip", "true-client-ip":
 		return true
 	}
-	return strings.HasPrefix(name, "x-forwarded-")
+	return strings.Contains(name, "forwarded") || strings.HasPrefix(name, "x-original-ur")
 }
 
 func toHyphenOrLower(r rune) rune {

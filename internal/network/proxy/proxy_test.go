@@ -176,7 +176,7 @@ func TestForwarding(t *testing.T) {
 	w.expect("200 www.example.com/a%2Fb//c?d;e=%zz"+forwarded, "GET", "/a%2Fb//c?d;e=%zz", nil,
 		"X-Forwarded-For", "192.0.2.1", "X_forwarded_for", "192.0.2.1", "X-Real-Ip", "192.0.2.1", "Forwarded", "for=192.0.2.1",
 		"X.Real.IP", "192.0.2.1", "X-Original-URL", "/admin", "Proxy", "192.0.2.1", "True-Client-IP", "192.0.2.1",
-		"X~Forwarded~For", "192.0.2.1")
+		"X~Forwarded~For", "192.0.2.1", "X-Original-URI", "/admin", "Forwarded-For", "192.0.2.1")
 	w.expect("404", "GET", "https://other.example.com/", nil)
 	w.expect("404", "GET", "http://other.example.com/", nil)
 	w.expect("308 https://www.example.com/a?b", "POST", "http://www.example.com/a?b", nil)
@@ -227,6 +227,7 @@ func TestPathsAndSources(t *testing.T) {
 		"/admin": "403", "/admin/": "403", "/ADMIN/a": "403", "/%61dmin": "403", "/admin%2Fa": "403",
 		"//admin": "400", "/a/../admin": "400", "/a/%2e%2e/admin": "400", "/admin/..": "400", "/admin;a": "400", "/a/..;/admin": "400",
 		"/admin%00": "400", "/admin%20": "400", "/admin./a": "400", "/%2561dmin": "400", "/adm%C4%B1n": "400", "/a%2541.": "200 site",
+		"/%2561dmin/%25": "400", "/admin%0a": "400", "/admin%20;x": "400", "/x%255c..%255cadmin": "400", "/x/..%20/admin": "400",
 		"/admin%5Ca": "400", "/admin/open/../a": "400", "/x%2fy/../admin": "400", "/x/../admin//../a": "400", "//x/admin": "400",
 	} {
 		w.expect(want, "GET", path, nil, "X-Forwarded-For", "192.0.2.1")

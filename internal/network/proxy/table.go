@@ -9,10 +9,12 @@ import (
 	"net/url"
 	"path"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"github.com/mholt/acmez/v3"
 	"github.com/mholt/acmez/v3/acme"
@@ -174,16 +176,20 @@ func (s *site) match(decoded string) (r *route, ambiguous bool) {
 	return r, false
 }
 
+var escape = regexp.MustCompile(`%[0-9a-f]{2}`)
+
 // lenient returns a path as the most careless backend sees it. That backend decodes twice, stops at a NUL, compares in
 // upper case, and trims the spaces and dots after a name, as Windows does.
 func lenient(p string) string {
-	if again, err := url.PathUnescape(p); err == nil {
-		p = again
-	}
-	p, _, _ = strings.Cut(p, "\x00")
+	p = escape.ReplaceAllStringFunc(p, func(code string) string {
+		decoded, _ := url.PathUnescape(code) // The pattern admits only valid escapes.
+		return decoded
+	})
+	p, _, _ = strings.Cut(withoutParameters(strings.ReplaceAll(p, `\`, "/")), "\x00")
 	segments := strings.Split(strings.ToLower(strings.ToUpper(p)), "/")
 	for i, segment := range segments {
-		segments[i] = cmp.Or(strings.TrimRight(segment, " \t."), segment)
+		segment = strings.TrimRightFunc(segment, unicode.IsSpace)
+		segments[i] = cmp.Or(strings.TrimRight(segment, " ."), segment)
 	}
 	return strings.Join(segments, "/")
 }

@@ -310,15 +310,15 @@ func (s Service) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 	if err := s.checkConsole(ctx, set, mask); err != nil {
 		return nil, err
 	}
-	return s.saveSettings(ctx, set, mask)
+	return s.saveSettings(ctx, set, mask, req.GetValidateOnly())
 }
 
 func (s Service) saveSettings(
-	ctx context.Context, set *argonv1.Settings, mask []string,
+	ctx context.Context, set *argonv1.Settings, mask []string, validateOnly bool,
 ) (*argonv1.SetClusterResponse, error) {
 	res := &argonv1.SetClusterResponse{}
 	alter := func(c *argonv1.Cluster) { c.Settings = withSettings(c.GetSettings(), set, mask) }
-	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) (err error) {
+	err := s.Env.UpdateOrValidate(ctx, validateOnly, func(st *catalog.State, txn *catalog.Txn) (err error) {
 		if res.Cluster, err = txn.ChangeCluster(ctx, alter); err != nil {
 			return resource.QuorumError(ctx, err)
 		}

@@ -130,7 +130,7 @@ func LoginOf(s *argonv1.RegistrySpec) image.Login {
 func putLogin(ctx context.Context, w standard.Write, old, r *argonv1.Registry) error {
 	s, is := r.GetSpec(), resource.Object{Kind: catalog.KindRegistry, Name: r.GetMeta().GetName()}
 	stored := resource.OwnSecret(w.State, secretName(is.Name))
-	if old != nil && s.GetPassword() != "" {
+	if old != nil && (s.GetPassword() != "" || w.Masks("spec.password")) {
 		old = proto.CloneOf(old)
 		revealPassword(ctx, w.Env, w.State, old, old)
 	}

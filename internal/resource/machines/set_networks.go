@@ -67,7 +67,7 @@ func hotplugNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 		switch {
 		case i == 0 && before != had[0]:
 			return resource.Errorf(resource.ReasonRunning,
-				"%s: published ports forward to the first NIC, which cannot change while the machine is running", is).
+				"%s: the first NIC cannot change while the machine is running", is).
 				Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 		case before != nil:
 			n.Mac, n.Addresses = before.GetMac(), before.GetAddresses()

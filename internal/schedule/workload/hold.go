@@ -84,7 +84,7 @@ func (h Hold) Explain(st *catalog.State, m *catalogv1.Machine) string {
 	case HoldStay:
 		return mayRun + ", whose failover policy is stay"
 	case HoldUnfenced:
-		return mayRun + ", because fencing was suspended"
+		return mayRun + ", because fencing was suspended by a pause or by its former failover policy"
 	case HoldPromised, HoldFormer:
 		return mayRun + ", whose in-sync replicas are all unreachable"
 	case HoldPaused:

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"fmt"
 	"cmp"
 	"context"
 	"reflect"
@@ -128,12 +129,20 @@ func (p planning) tryCreation(ctx context.Context) error {
 		return err
 	}
 	req := &argonv1.CreateResourceRequest{Resource: schema.Wrap(r), ValidateOnly: true}
-	if _, err = p.Resources.CreateResource(ctx, req); is(err, argonv1.ErrorReason_ERROR_REASON_EXISTS) {
-		// This may be a replacement, which must be checked before its predecessor is destroyed.
-		r.GetMeta().Name = otherName(r.GetMeta().GetName())
-		_, err = p.Resources.CreateResource(ctx, req)
+	if _, err = p.Resources.CreateResource(ctx, req); !is(err, argonv1.ErrorReason_ERROR_REASON_EXISTS) {
+		return certain(err)
 	}
-	return certain(err)
+	// This may be a replacement, which must be checked before its predecessor is destroyed.
+	name := r.GetMeta().GetName()
+	r.GetMeta().Name = otherName(name)
+	_, err = p.Resources.CreateResource(ctx, req)
+	switch missing := is(err, argonv1.ErrorReason_ERROR_REASON_NOT_FOUND); {
+	case missing && p.GetDocuments().GetHoldsData():
+		return fmt.Errorf("the replacement would destroy data, and might then fail: create what is missing first: %w", err)
+	case certain(err) != nil:
+		return fmt.Errorf("try the replacement under the name %s: %w", otherName(name), err)
+	}
+	return nil
 }
 
 // otherName returns a name of the same form.

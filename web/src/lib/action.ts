@@ -6,11 +6,12 @@ import {
   type MessageShape,
 } from "@bufbuild/protobuf";
 import { type ComponentChildren } from "preact";
-import { call } from "@/api/client";
+import { call, errorDetail, errorText } from "@/api/client";
 import { isProjectScoped } from "@/api/session";
 import { live, names } from "@/api/store";
+import { ErrorReason } from "@/gen/argon/v1/error_pb";
 import { type Amount, shellQuote } from "@/lib/format";
-import { commaList, lines } from "@/lib/parse";
+import { commaList, FieldError, lines } from "@/lib/parse";
 import { toast } from "@/ui/toast";
 
 /** Form input by field name. A checkbox is "on" or empty, and a list has one item on each line. */
@@ -40,10 +41,12 @@ export interface Field {
   /** Folds the field away with the others of this group. */
   group?: string;
   /** Says what a change of the field destroys or interrupts. */
-  danger?: string;
+  danger?: string | ((before: string, after: string) => string | false);
   render?: (value: string, set: (value: string) => void, project: string) => ComponentChildren;
   /** Returns one text for each element of a value, for display. */
   describe?: (value: string) => string[];
+  /** The lines of the list have the form KEY=VALUE. */
+  keyed?: boolean;
   /** Allows several files. */
   multiple?: boolean;
 }
@@ -193,25 +196,51 @@ export function resolveValues(fields: Record<string, Field>, input: Values, proj
 export const changedFields = (fields: Record<string, Field>, values: Values) =>
   Object.keys(fields).filter((name) => values[name] !== initialValue(fields[name]));
 
+/** Says that another user has changed the object of a form. */
+export class Conflict extends Error {
+  constructor(readonly changedBy?: string) {
+    super("The object was changed meanwhile.");
+  }
+}
+
+export const isConflict = (error: unknown) =>
+  error instanceof Conflict || errorDetail(error)?.reason === ErrorReason.CONFLICT;
+
+/** Runs a dry run. It gives an error without a field the first changed field that causes the same error on its own. */
+export async function blaming<T>(changed: string[], dryRun: (changed: string[]) => Promise<T>): Promise<T> {
+  try {
+    return await dryRun(changed);
+  } catch (error) {
+    if (errorDetail(error)?.field !== "" || isConflict(error)) throw error;
+    for (const name of changed) {
+      const alone = changed.length === 1 ? errorText(error) : await dryRun([name]).then(() => "", errorText);
+      if (alone === errorText(error)) throw new FieldError(name, alone);
+    }
+    throw error;
+  }
+}
+
+/** Merges the KEY=VALUE lines that two users have changed. The first user's value of a key wins. */
+function mergeByKey(...texts: [mine: string, theirs: string, base: string]): string {
+  const [mine, theirs, base] = texts.map((text) => new Map(lines(text).map((line) => [line.split("=")[0], line])));
+  const keys = [...new Set([...mine.keys(), ...theirs.keys()])];
+  return keys.flatMap((key) => (mine.get(key) === base.get(key) ? theirs : mine).get(key) ?? []).join("\n");
+}
+
 /**
- * Moves the user's input from a form's old fields to those that have another user's changes. It merges the lists that
- * both have changed, and returns a note for each field that both have changed.
+ * Moves the user's input from a form's old fields to those that have another user's changes, and returns a note for
+ * each of those changes. Only keyed lists are merged, because a merge of other lists is what neither user wrote.
  */
 export function rebase(input: Values, old: Record<string, Field>, current: Record<string, Field>) {
   const [merged, notes]: Values[] = [{}, {}];
-  for (const [name, mine] of Object.entries(input)) {
-    const field = current[name];
-    const [base, theirs] = [old[name], field].map((f) => f && initialValue(f));
-    if (!field || mine === base) continue;
-    merged[name] = mine;
+  for (const [name, field] of Object.entries(current)) {
+    const [base, theirs] = [old[name] ?? field, field].map(initialValue);
+    const mine = input[name] ?? base;
+    if (mine !== base) merged[name] = field.keyed && theirs !== base ? mergeByKey(mine, theirs, base) : mine;
     if (theirs === base || theirs === mine) continue;
     const shown = field.describe?.(theirs).join("; ") || "an empty value";
-    notes[name] = `Another user has changed this to ${shown}. Your input is kept.`;
-    if (field.type !== "list") continue;
-    const [was, now] = [lines(base), lines(theirs)];
-    const kept = lines(mine).filter((item) => now.includes(item) || !was.includes(item));
-    merged[name] = [...kept, ...now.filter((item) => !was.includes(item) && !kept.includes(item))].join("\n");
-    notes[name] = "Another user has changed this too. The field now has both changes.";
+    const outcome = mine === base ? "" : field.keyed ? " Your entries are added." : " Your input would replace that.";
+    notes[name] = `Meanwhile, this has changed to: ${shown}.${outcome}`;
   }
   return { merged, notes };
 }

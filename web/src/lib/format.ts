@@ -44,8 +44,18 @@ export function relative(seconds: number): string {
   return "now";
 }
 
-/** Quotes a word for a POSIX shell. */
+/** Matches the characters that a terminal may act on, or that a reader cannot see. */
+const invisible = /[^\P{Cc}\n]|\p{Cf}/gu;
+
+/** Escapes the invisible characters in the syntax that JSON and the $'...' strings of a shell have in common. */
+export const escapeInvisible = (text: string) =>
+  text.replace(invisible, (found) =>
+    found.replace(/./gs, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`),
+  );
+
+/** Quotes a word for a shell. The result is safe to paste into a terminal. */
 export function shellQuote(word: string): string {
+  if (word !== escapeInvisible(word)) return `$'${escapeInvisible(word.replace(/['\\]/g, "\\$&"))}'`;
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
 }
 

@@ -1,27 +1,28 @@
 // This file defines the actions that call the standard methods of ResourceService.
 
 import { type DescField, fromJson, getOption, type JsonObject, type MessageInitShape } from "@bufbuild/protobuf";
-import { call, errorDetail, errorText, pinned } from "@/api/client";
+import { call, pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { showUpdate } from "@/api/store";
-import { ErrorReason } from "@/gen/argon/v1/error_pb";
 import { type Meta, MetaSchema } from "@/gen/argon/v1/meta_pb";
 import { type DeleteResourceRequest, ResourceSchema } from "@/gen/argon/v1/resource_service_pb";
 import { computed, create_only, immutable, input_only, secret_for } from "@/gen/argon/v1/rules_pb";
 import {
   action,
   type Action,
-  changedFields,
+  blaming,
+  Conflict,
   type Field,
   initialValue,
   nameField,
   on,
   removal,
+  resolveValues,
   type Submission,
   type UnaryAction,
   type Values,
 } from "@/lib/action";
-import { shellQuote } from "@/lib/format";
+import { escapeInvisible, shellQuote } from "@/lib/format";
 import {
   type Case,
   inProjects,
@@ -36,7 +37,7 @@ import {
   watched,
   writing,
 } from "@/lib/kind";
-import { FieldError, lines, removedKeys } from "@/lib/parse";
+import { lines, removedKeys } from "@/lib/parse";
 import { currentPath, href, leave, navigate } from "@/lib/router";
 import * as schema from "@/lib/schema";
 import { type Design, loadSources, schemaFields } from "@/lib/schema-form";
@@ -118,27 +119,39 @@ function isMutable(field: Case, { field: f, parents }: schema.Leaf): boolean {
   return !isFixed && !kindOf(field).documents?.createOnly.includes(path);
 }
 
-const valuesOf = (field: Case, record: Kinds[Case]) =>
-  schema.toValues(specLeaves(field), partJson(field, "spec", record));
+const editable = (field: Case) => [...metaLeaves.slice(1), ...specLeaves(field)];
+const jsonOf = (field: Case, record?: Kinds[Case]) => ({
+  ...partJson(field, "meta", record),
+  ...partJson(field, "spec", record),
+});
+const valuesOf = (field: Case, record: Kinds[Case]) => schema.toValues(editable(field), jsonOf(field, record));
 const isDirective = (f: DescField) => getOption(f, input_only) || getOption(f, secret_for);
 const removalKey = (path: string) => `${path}:remove`;
 
 /** Returns the fields that create a resource, or that edit a record. */
 async function formFields<K extends Case>(field: K, design: FormDesign<K>, record?: Kinds[K]) {
   const sources = await loadSources(partOf(field, "spec"), record && projectOf(field, record.meta));
-  const json = { ...partJson(field, "meta", record), ...partJson(field, "spec", record) };
   const leaves = record
-    ? [...metaLeaves.slice(1), ...specLeaves(field).filter((leaf) => isMutable(field, leaf))]
+    ? editable(field).filter((leaf) => isMutable(field, leaf))
     : [...metaLeaves, ...specLeaves(field)];
-  const derived = schemaFields(leaves, json, { name: nameField, ...design.fields(record) }, sources);
+  const derived = schemaFields(leaves, jsonOf(field, record), { name: nameField, ...design.fields(record) }, sources);
   const fields: Record<string, Field> = {};
   for (const [path, f] of Object.entries(derived)) {
     const when = (v: Values) => (f.when?.(v) ?? true) && (!design.applies || design.applies(path, v, record));
     const isStoredSecret = record && leaves.some((leaf) => leaf.path === path && schema.isSecret(leaf.field));
     fields[path] = { ...f, when, ...(isStoredSecret && { placeholder: "Unchanged", required: false }) };
     if (isStoredSecret)
-      fields[removalKey(path)] = { label: `Remove: ${f.label}`, type: "checkbox", group: "Stored secrets", when };
+      fields[removalKey(path)] = {
+        label: `Remove: ${f.label}`,
+        type: "checkbox",
+        group: "Stored secrets",
+        when,
+        danger: "The stored secret is lost.",
+      };
   }
+  // A hidden field is empty, so hiding a stored value at the start would remove it unasked.
+  const shown = resolveValues(fields, {});
+  for (const [path, f] of Object.entries(fields)) if (record && initialValue(f) && !shown[path]) f.when = undefined;
   fields.labels = { flag: "label", ...fields.labels, hint: "One KEY=VALUE on each line." };
   fields.deletionProtection = { flag: "deletion-protection", ...fields.deletionProtection, hint: "Refuse a removal." };
   return fields;
@@ -153,7 +166,7 @@ function toResource<K extends Case>(field: K, values: Values) {
 function script(field: Case, fields: Record<string, Field>, values: Values, name?: string) {
   const { name: kind, documents } = kindOf(field);
   const before = (path: string) => (name ? initialValue(fields[path]) : "");
-  const changed = [...metaLeaves.slice(1), ...specLeaves(field)].filter(
+  const changed = editable(field).filter(
     ({ path }) => path in fields && (values[path] !== before(path) || values[removalKey(path)]),
   );
   const hasFlag = ({ path, field: f }: schema.Leaf) =>
@@ -172,7 +185,7 @@ function script(field: Case, fields: Record<string, Field>, values: Values, name
     schema.setValue(document, path, schema.documentValue(leaf, values[leaf.path]));
   }
   const text = JSON.stringify(document, null, 1).replace(/\n */g, " ");
-  return `printf %s ${shellQuote(text)} | argon apply -f -${project}`;
+  return `printf %s ${shellQuote(escapeInvisible(text))} | argon apply -f -${project}`;
 }
 
 function createForm<K extends Case>(field: K, command: string, design: FormDesign<K> & Creation<K>): Action {
@@ -215,15 +228,39 @@ function updateRequest(field: Case, { id, name, revision }: Meta, values: Values
   return { resource, updateMask: { paths: [...new Set(paths)] } };
 }
 
-/** Gives an error of a dry run the first changed field that causes the same error on its own. */
-async function blame(error: unknown, changed: string[], dryRun: (changed: string[]) => Promise<unknown>) {
-  const detail = errorDetail(error);
-  if (!detail || detail.field || detail.reason === ErrorReason.CONFLICT) return error;
-  for (const name of changed) {
-    const alone = changed.length === 1 ? errorText(error) : await dryRun([name]).then(() => "", errorText);
-    if (alone === errorText(error)) return new FieldError(name, alone);
-  }
-  return error;
+/** Reads the current state of a resource, which may have been renamed. */
+async function reread<K extends Case>(field: K, meta: Meta) {
+  const request = { kind: kindOf(field).name, name: watched(field)?.get(meta.id)?.name ?? meta.name };
+  const { resource } = await call(rpc.resource.getResource, request, { project: projectOf(field, meta) });
+  const record = resource!.kind.value as Kinds[K];
+  if (record.meta!.id !== meta.id) throw new Error(`Another ${nounOf(field)} now has the name ${meta.name}.`);
+  return record;
+}
+
+/**
+ * Returns the current meta of a record that a form shows, or throws a Conflict. The revision alone cannot decide that: a
+ * migration changes it, and the rename of a resource that the form names does not.
+ */
+async function unchangedMeta(field: Case, shown: Kinds[Case]): Promise<Meta> {
+  const now = await reread(field, shown.meta!);
+  const state = (r: Kinds[Case]) => JSON.stringify(valuesOf(field, r)) + r.meta!.generation;
+  if (state(now) === state(shown)) return now.meta!;
+  throw new Conflict(now.meta!.revision === shown.meta!.revision ? undefined : now.meta!.lastChange?.by);
+}
+
+/** Returns the values that the fields have after a dry run. The cluster may have completed or ignored input. */
+function predicted(field: Case, fields: Record<string, Field>, input: Values, before: Values, after: Values): Values {
+  // The cluster returns no secrets, and a form may show a friendlier value than the stored one.
+  const isReturned = ({ path, field: f }: schema.Leaf) =>
+    fields[path] && initialValue(fields[path]) === before[path] && !schema.isSecret(f) && !isDirective(f);
+  return {
+    ...input,
+    ...Object.fromEntries(
+      editable(field)
+        .filter(isReturned)
+        .map(({ path }) => [path, after[path]]),
+    ),
+  };
 }
 
 function editForm<K extends Case>(field: K, words: string[], design: FormDesign<K>, meta: Meta, label: string): Action {
@@ -234,51 +271,31 @@ function editForm<K extends Case>(field: K, words: string[], design: FormDesign<
     edit: true,
   };
   async function load(): Promise<Action> {
-    const { resource } = await call(
-      rpc.resource.getResource,
-      { kind: kindOf(field).name, name: meta.name },
-      { project },
-    );
-    const record = resource!.kind.value as Kinds[K];
-    if (record.meta!.id !== meta.id) throw new Error(`Another ${nounOf(field)} now has the name ${meta.name}.`);
+    const record = await reread(field, meta);
     const fields = await formFields(field, design, record);
     const stored = valuesOf(field, record);
-    // The cluster may complete or ignore input. It returns no secrets, and a form may show a friendlier value.
-    const predicted = (input: Values, after: Kinds[Case]) => {
-      const isReturned = ({ path, field: f }: schema.Leaf) =>
-        fields[path] && initialValue(fields[path]) === stored[path] && !schema.isSecret(f) && !isDirective(f);
-      const result = valuesOf(field, after);
-      const returned = specLeaves(field).filter(isReturned);
-      return { ...input, ...Object.fromEntries(returned.map(({ path }) => [path, result[path]])) };
-    };
-    const update = (values: Values, changed: string[], validateOnly: boolean) => {
-      const request = updateRequest(field, record.meta!, { ...stored, ...values }, changed);
-      return call(rpc.resource.updateResource, { ...request, validateOnly }, { project });
-    };
-    const prepare = async (values: Values, submission: Submission) =>
-      (await design.prepare?.(values, submission)) ?? values;
+    async function prepare(input: Values, submission: Submission) {
+      const values = { ...stored, ...((await design.prepare?.(input, submission)) ?? input) };
+      const current = await unchangedMeta(field, record);
+      return (changed: string[], validateOnly = true) =>
+        call(
+          rpc.resource.updateResource,
+          { ...updateRequest(field, current, values, changed), validateOnly },
+          { project },
+        );
+    }
     return {
       ...base,
       fields,
       script: (v) => script(field, fields, v, meta.name),
       async review(input, submission) {
-        const values = await prepare(input, submission);
-        const dryRun = (changed: string[]) => update(values, changed, true);
-        const effects = await dryRun(submission.changed).catch(async (error) => {
-          throw await blame(error, submission.changed, dryRun);
-        });
-        return (
-          <Review
-            fields={fields}
-            input={input}
-            values={predicted(input, effects.resource!.kind.value!)}
-            effects={effects}
-          />
-        );
+        const effects = await blaming(submission.changed, await prepare(input, submission));
+        const values = predicted(field, fields, input, stored, valuesOf(field, effects.resource!.kind.value!));
+        return <Review {...{ fields, input, values, effects }} />;
       },
       async run(input, submission) {
-        const response = await update(await prepare(input, submission), changedFields(fields, input), false);
-        showUpdate(response.resource?.kind.value ?? {});
+        const update = await prepare(input, submission);
+        showUpdate((await update(submission.changed, false)).resource!.kind.value!);
       },
     };
   }

@@ -83,7 +83,7 @@ function placeholder({ field: f, parents }: schema.Leaf): string | undefined {
 
 function control(f: DescField): Partial<Field> {
   const options = f.enum?.values.slice(1).map(schema.enumWord) ?? stringRules(f)?.in ?? [];
-  if (schema.isMany(f)) return { type: "list", ...(options.length > 0 && { options }) };
+  if (schema.isMany(f)) return { type: "list", keyed: f.fieldKind === "map", ...(options.length > 0 && { options }) };
   if (options.length) return { options, placeholder: "Default" };
   if (f.scalar === ScalarType.BOOL)
     return schema.hasPresence(f) ? { options: ["on", "off"], placeholder: "Default" } : { type: "checkbox" };
@@ -91,18 +91,19 @@ function control(f: DescField): Partial<Field> {
   return schema.isSecret(f) ? { type: "password" } : {};
 }
 
-function hint({ field: f, parents }: schema.Leaf, { comments }: Sources): string {
+function hint({ field: f, parents }: schema.Leaf, { comments }: Sources, isChoice?: boolean): string {
+  const comment = comments[`${f.parent.typeName}.${f.name}`];
   return [
-    comments[`${f.parent.typeName}.${f.name}`],
+    !(f.message && comment?.startsWith(f.message.name)) && comment, // The comment of a type is written for programmers.
     range(f),
-    f.fieldKind === "map" ? "One KEY=VALUE on each line." : control(f).type === "list" && listHint(f),
+    f.fieldKind === "map" ? "One KEY=VALUE on each line." : !isChoice && listHint(f),
     [f, ...parents].some((at) => getOption(at, needs_stop)) && "Can change only while the workload is stopped.",
   ]
     .filter(Boolean)
     .join(" ");
 }
 
-const listHint = (f: DescField) => !f.enum && !schema.isRows(f) && "One on each line.";
+const listHint = (f: DescField) => schema.isMany(f) && !f.enum && !schema.isRows(f) && "One on each line.";
 
 /** Hides a member of a oneof while an earlier member has input. */
 function oneofCondition({ field, parents }: schema.Leaf) {
@@ -129,7 +130,7 @@ function leafField(leaf: schema.Leaf, value: string, design: Design, sources: So
   const derived: Field = {
     label: schema.labelOf(f),
     value,
-    hint: hint(leaf, sources),
+    hint: hint(leaf, sources, design[path]?.choose || !!design[path]?.options),
     placeholder: placeholder(leaf),
     suggestions: names,
     when: oneofCondition(leaf),

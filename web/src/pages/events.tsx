@@ -9,7 +9,8 @@ import { LinkedText, type Ref, ResourceLink, workloadOf } from "@/ui/links";
 
 /** Returns the object that an event is about. The event of an instance links to its app. */
 export function subjectOf({ kind, subjectId, subjectName: name, project }: ClusterEvent): Ref {
-  return (kind === "instance" && workloadOf(subjectId)) || { kind, name, project };
+  const label = project ? `${project}/${name}` : name;
+  return { ...((kind === "instance" && workloadOf(subjectId)) || { kind, name, project }), label };
 }
 
 export function EventFeed({ events }: { events: ClusterEvent[] }) {

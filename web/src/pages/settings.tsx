@@ -3,7 +3,8 @@ import { call } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { clusterStatus, serverName } from "@/api/store";
 import { SettingsSchema } from "@/gen/argon/v1/cluster_pb";
-import { action, type Action, changedFields, on, type Values } from "@/lib/action";
+import { action, type Action, blaming, changedFields, on, type Values } from "@/lib/action";
+import { saveFile } from "@/lib/download";
 import { useQuery } from "@/lib/hooks";
 import { lines } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
@@ -46,16 +47,19 @@ const settingsDesign: Design = {
 
 function editSettings(): Action {
   const leaves = leavesOf(SettingsSchema);
-  const parse = (v: Values) => fromJson(SettingsSchema, toJsonObject(leaves, v));
+  const request = (v: Values, changed: string[]) => {
+    const sent = leaves.filter(({ path }) => changed.includes(path));
+    return {
+      settings: fromJson(SettingsSchema, toJsonObject(sent, v)),
+      updateMask: { paths: sent.map(({ field }) => field.name) },
+    };
+  };
   const base = action(rpc.cluster.setCluster, {
     label: "Edit",
     title: "Edit the cluster's settings",
     edit: true,
     command: () => ["cluster", "set"],
-    request: (v, { changed }) => ({
-      settings: parse(Object.fromEntries(changed.map((path) => [path, v[path]]))),
-      updateMask: { paths: leaves.filter(({ path }) => changed.includes(path)).map(({ field }) => field.name) },
-    }),
+    request: (v, { changed }) => request(v, changed),
   });
   async function load(): Promise<Action> {
     const [{ cluster }, sources] = await Promise.all([call(rpc.cluster.status, {}), loadSources(SettingsSchema)]);
@@ -67,7 +71,10 @@ function editSettings(): Action {
         changedFields(fields, v).every((path) => fields[path].flag)
           ? undefined
           : "argon cluster set --help # lists the flags",
-      review: async (v) => parse(v) && <Review fields={fields} values={v} />,
+      async review(v, { changed }) {
+        await blaming(changed, (paths) => call(rpc.cluster.setCluster, { ...request(v, paths), validateOnly: true }));
+        return <Review fields={fields} values={v} />;
+      },
     };
   }
   return { ...base, load };
@@ -96,6 +103,12 @@ function ConsoleAddress() {
   });
   return (
     <Card title="Console" actions={[upload]}>
+      <button
+        class="link start"
+        onClick={() => saveFile("ca.pem", [clusterStatus.value?.cluster?.caCertificatePem ?? ""])}
+      >
+        Download the cluster's CA
+      </button>
       <Notices items={[status?.ipProblem, status?.certificateProblem]} />
       <Facts
         of={{

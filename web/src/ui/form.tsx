@@ -1,13 +1,15 @@
+import { signal } from "@preact/signals";
 import { type ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { errorDetail, errorText, sessionEnded } from "@/api/client";
 import { can, isProjectScoped } from "@/api/session";
 import { live, names } from "@/api/store";
-import { ErrorReason } from "@/gen/argon/v1/error_pb";
 import {
   type Action,
   changedFields,
   commandLine,
+  Conflict,
+  isConflict,
   type Field,
   rebase,
   resolveValues,
@@ -24,10 +26,13 @@ import { toast, toastError } from "@/ui/toast";
 
 const showCommand = preference("show-command", "on");
 
-function fieldsOf({ fields = {}, project, method }: Action, options: string[]): Record<string, Field> {
+/** The project that the user has last chosen in a form. */
+const lastProject = signal("default");
+
+function fieldsOf({ fields = {}, project, method }: Action, options: string[], value: string): Record<string, Field> {
   if (project || !isProjectScoped(method)) return fields;
   return {
-    project: { label: "Project", required: true, options, value: currentProject.value || "default" },
+    project: { label: "Project", required: true, options, value },
     ...fields,
   };
 }
@@ -82,7 +87,8 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   const element = useRef<HTMLFormElement>(null);
   // The choice is fixed, so that a change of roles cannot redirect an open form to another project.
   const [projects] = useState(() => names(live.project.all).filter((name) => can(action.method, name)));
-  const fields = fieldsOf(action, projects);
+  const [project] = useState(currentProject.value || lastProject.peek());
+  const fields = fieldsOf(action, projects, project);
   const values = resolveValues(fields, input, action.project);
   const changed = changedFields(fields, values);
   // A review applies only to the input for which it was made.
@@ -96,14 +102,15 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   async function explain(error: unknown): Promise<Outcome> {
     const detail = errorDetail(error);
     if (detail?.losses.length) return { losses: detail.losses };
-    if (detail?.reason !== ErrorReason.CONFLICT || !action.edit || !reload) {
+    if (!isConflict(error) || !action.edit || !reload) {
       const shown = Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
       return locate(error, shown);
     }
     const { merged, notes } = rebase(input, fields, (await reload()).fields!);
     setInput(merged);
-    const author = detail.changedBy ? `by ${detail.changedBy}` : "elsewhere";
-    return { fieldErrors: notes, error: `This was changed ${author}. The form now has that change and your input.` };
+    const changedBy = error instanceof Conflict ? error.changedBy : detail?.changedBy;
+    const author = changedBy ? `by ${changedBy}` : "elsewhere";
+    return { fieldErrors: notes, error: `Nothing was saved, because this was changed ${author}. Review it again.` };
   }
 
   async function perform(submission: Submission) {
@@ -154,6 +161,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
           set={(name, value, chosen) => {
             setInput((before) => ({ ...before, [name]: value }));
             if (chosen) setFiles(chosen);
+            if (name === "project") lastProject.value = value;
           }}
         />
       </div>
@@ -167,9 +175,13 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
             {review}
           </section>
         )}
-        <Failure error={error} />
+        {error && (
+          <div key={error} ref={fieldErrors && Object.keys(fieldErrors).length ? undefined : reveal}>
+            <Failure error={error} />
+          </div>
+        )}
         {losses && (
-          <div class="notice bad" role="alert">
+          <div ref={reveal} class="notice bad" role="alert">
             This also permanently destroys:
             <Bullets items={losses} />
             <label class="row">

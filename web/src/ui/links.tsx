@@ -1,4 +1,3 @@
-import { type ComponentChildren } from "preact";
 import { live } from "@/api/store";
 import { caseOf, inProjects, resourcePath, watched } from "@/lib/kind";
 import { Link } from "@/ui/display";
@@ -7,20 +6,17 @@ export interface Ref {
   kind: string;
   name: string;
   project?: string;
+  /** Replaces the name in the text of a link. */
+  label?: string;
 }
 
 /** Links to the page of a resource or a server. It shows only the name of a watched object that does not exist. */
-export function ResourceLink({
-  kind,
-  name,
-  project = "default",
-  children = name,
-}: Ref & { children?: ComponentChildren }) {
+export function ResourceLink({ kind, name, project = "default", label = name }: Ref) {
   const field = caseOf(kind);
   const inProject = field && inProjects(field) ? project || "default" : "default";
   const entries = watched(field ?? kind);
   const isLinked = entries ? entries.find(name, inProject) && (field || kind === "server") : field;
-  return isLinked ? <Link to={resourcePath(kind, { name, project })}>{children}</Link> : <>{children}</>;
+  return isLinked ? <Link to={resourcePath(kind, { name, project })}>{label}</Link> : <>{label}</>;
 }
 
 const maxLinks = 12;
@@ -43,7 +39,7 @@ export function Links({ to }: { to: Ref[] }) {
 /** The words after which the name of a server can stand without the word "server". */
 const beforeServer = ["on", "to", "from", "or", "and", "of", "without"];
 
-/** Links the names in a message of the cluster, which has them after their kinds, as in "volume db". */
+/** Links the names in a message of the cluster, which has them after their kinds, as in "volume db". Without a project, it links only the names of servers. */
 export function LinkedText({ text, project }: { text: string; project?: string }) {
   const parts = text.split(/([a-zA-Z0-9](?:[\w.-]*\w)?)/);
   let kind = "";
@@ -54,7 +50,7 @@ export function LinkedText({ text, project }: { text: string; project?: string }
         const before = parts[i - 2]?.toLowerCase();
         const continuesList = parts[i - 1] === ", " && kind;
         kind = continuesList || (beforeServer.includes(before) ? "server" : before?.replace(/s$/, ""));
-        const isKnown = (kind === "server" || caseOf(kind)) && watched(caseOf(kind) ?? kind);
+        const isKnown = (kind === "server" || (project !== undefined && caseOf(kind))) && watched(caseOf(kind) ?? kind);
         return isKnown ? <ResourceLink kind={kind} name={part} project={project} /> : part;
       })}
     </>

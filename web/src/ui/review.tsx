@@ -22,13 +22,16 @@ function Change({ field, value }: { field: Field; value: string }) {
   );
 }
 
+const dangerOf = (field: Field, value: string) =>
+  typeof field.danger === "function" ? field.danger(initialValue(field), value) : field.danger;
+
 interface Props {
   fields: Record<string, Field>;
   /** The values that the fields will have. */
   values: Values;
   /** The input, if it can differ from the values. */
   input?: Values;
-  /** The response to the dry run, if there was one. */
+  /** The response to the dry run of a resource's update. */
   effects?: UpdateResourceResponse;
 }
 
@@ -38,7 +41,7 @@ export function Review({ fields, values, input = values, effects }: Props) {
   const ignored = changedFields(fields, input).filter((name) => !changed.includes(name));
   const consequences = [
     ...ignored.map((name) => `Your input does not change the field ${fields[name].label}.`),
-    ...changed.flatMap((name) => fields[name].danger ?? []),
+    ...changed.flatMap((name) => dangerOf(fields[name], values[name]) || []),
     ...Object.keys(effects?.updatedApps ?? {}).map(
       (app) => `The instances of app ${app} are replaced, and their files outside volumes and shares are lost.`,
     ),
@@ -53,7 +56,7 @@ export function Review({ fields, values, input = values, effects }: Props) {
         ))}
       </dl>
       <Notices items={consequences} />
-      {!consequences.length && <p class="muted">Nothing restarts, and no data is destroyed.</p>}
+      {!consequences.length && <p class="muted">The dry run has found no restart and no loss of data.</p>}
     </>
   );
 }

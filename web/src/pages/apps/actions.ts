@@ -18,20 +18,31 @@ const imagePath = `${container}.imageId`;
 /** The cluster sets these fields for the apps that it manages. */
 const managed = ["bus", "export", "serverMount", "system", "ownNetworkConfig"].map((name) => `${container}.${name}`);
 
+const removesInstances = "The instances that no longer fit are removed, with their files outside volumes and shares.";
+
 function appFields(job: boolean, app?: App): Design {
   const image = app?.status?.image ?? "";
   const service: Design = {
-    singleton: { flag: "singleton", hint: "Two instances never run at the same time." },
-    instances: { flag: "instances", hint: "", placeholder: "1" },
+    singleton: { flag: "singleton", hint: "Two instances never run at the same time.", danger: removesInstances },
+    instances: {
+      flag: "instances",
+      hint: "",
+      placeholder: "1",
+      danger: (was, now) => Number(now) < Number(was) && removesInstances,
+    },
     ...networkFields("template."),
-    [`${container}.health.port`]: { section: "Health check", label: "Port to probe" },
-    [`${container}.health.httpPath`]: { label: "HTTP path" },
-    [`${container}.health.command`]: { label: "Command to run" },
+    [`${container}.health.port`]: {
+      section: "Health check",
+      label: "Port to probe",
+      hint: "Without a path, a TCP connection is enough.",
+    },
+    [`${container}.health.httpPath`]: { label: "HTTP path", hint: "Such as /health." },
+    [`${container}.health.command`]: { label: "Command to run", hint: "Instead of a port. One argument on each line." },
   };
   const jobs: Design = {
     "job.tasks": { flag: "tasks" },
     "job.retries": { flag: "retries" },
-    "job.schedule": { flag: "schedule" },
+    "job.schedule": { flag: "schedule", danger: (_, now) => !now && "Without a schedule, the job runs now." },
   };
   return {
     [imagePath]: {
@@ -44,10 +55,13 @@ function appFields(job: boolean, app?: App): Design {
     },
     pull: { ...pullField, extra: true, when: (v) => v[imagePath] !== image },
     "template.memoryBytes": { flag: "memory", hint: "", placeholder: "256MiB" },
-    [`${container}.environment`]: { flag: "env", hint: "One NAME=VALUE on each line." },
+    [`${container}.environment`]: { flag: "env", keyed: true, hint: "One NAME=VALUE on each line." },
     [`${container}.arguments`]: { hint: "One on each line. They replace the image's command." },
     ...(job ? jobs : service),
-    volumes: { section: "Data", hint: "Each instance gets its own volumes. A volume that is removed here is kept." },
+    volumes: {
+      section: "Data",
+      hint: "With several instances, a name must contain {instance}. A volume that is removed here is kept.",
+    },
     "volumes.name": { required: true, hint: "" },
     "volumes.path": { required: true, hint: "" },
     "volumes.sizeBytes": { hint: "" },
@@ -59,6 +73,9 @@ function appFields(job: boolean, app?: App): Design {
     [`${container}.secrets.name`]: { label: "Secret", choose: true, hint: "" },
     [`${container}.secrets.variable`]: { hint: "" },
     [`${container}.secrets.path`]: { hint: "" },
+    everywhere: { group: "General", danger: removesInstances },
+    zone: { group: "General", danger: removesInstances },
+    serverLabels: { group: "General", danger: removesInstances },
     stopped: { group: "General", danger: "The app starts or stops." },
   };
 }

@@ -56,7 +56,7 @@ export const backupPolicies: Kind<"backupPolicy"> = {
       selector: { label: "Label selector", flag: "select" },
       bytesPerSecond: bandwidthField("Target's limit"),
       projects: { label: "Only in projects", flag: "in-project", choose: true },
-      memory: { label: "Include the memory of running machines", flag: "memory" },
+      memory: { label: "Include the memory of running machines", flag: "memory", hint: "" },
       paused: { flag: "paused" },
       ...Object.fromEntries(retentionFields),
     }),

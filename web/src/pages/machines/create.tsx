@@ -48,7 +48,7 @@ const createMachine = () =>
       image: {
         flag: "image",
         required: true,
-        hint: "An image in the project, a URL, or a name such as debian:13.",
+        hint: "An image in this project, a URL, or a name such as debian:13.",
         suggestions: diskImages,
         when: (v) => v.source === "image",
       },

@@ -3,6 +3,7 @@ import { can } from "@/api/session";
 import { type Live, live, serverName } from "@/api/store";
 import { type PublishedPort } from "@/gen/argon/v1/machine_pb";
 import { Acceleration } from "@/gen/argon/v1/server_pb";
+import { count } from "@/lib/format";
 import { pathOf } from "@/lib/router";
 import { ObjectEvents } from "@/pages/events";
 import { Exec } from "@/pages/exec";
@@ -48,6 +49,9 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
             Acceleration: status?.acceleration ? Acceleration[status.acceleration] : "",
             "State changed": <Time at={status?.since} />,
             Guest: [status?.guest?.hostname, status?.guest?.os].filter(Boolean).join(", "),
+            "cloud-init":
+              status?.cloudInit &&
+              [status.cloudInit.user || "Default user", count(status.cloudInit.sshKeys.length, "SSH key")].join(", "),
             Addresses: <Tags items={machineAddresses(machine.record)} />,
             "Published ports": <Tags items={portNames(spec?.ports)} />,
             Disks: machine.status.volumeNames.length > 0 && (

@@ -1,4 +1,5 @@
 import { networkField, replicasField, storeField, type Values } from "@/lib/action";
+import { lines } from "@/lib/parse";
 import { resourceKind } from "@/lib/resource";
 import { isBelow } from "@/lib/schema";
 import { type Design } from "@/lib/schema-form";
@@ -53,12 +54,15 @@ export const machines = resourceKind("machine", {
     onFailure: {
       label: "Failover policy",
       flag: "on-failure",
-      hint: "Restart on another server, or stay and wait for this one.",
+      hint: "Restart elsewhere, resume elsewhere from the last periodic checkpoint, or stay and wait for the server.",
     },
     firmware: { flag: "firmware", hint: "Can change only while the machine is stopped." },
     "model.boot": { label: "Boot from", flag: "boot-from" },
     volumeIds: {
       label: "Disks in boot order",
+      danger: (was, now) =>
+        lines(was).some((disk) => !lines(now).includes(disk)) &&
+        "The guest loses the removed disks. Their volumes are kept.",
       hint: "One volume on each line. The machine's own boot disk comes first, unless it is listed.",
     },
     ...networkFields(),

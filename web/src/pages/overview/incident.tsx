@@ -11,6 +11,7 @@ import { type Failover, failovers, type Incident, latestIncident, secondsOf, tim
 import { subjectOf } from "@/pages/events";
 import { machineState } from "@/pages/machines/actions";
 import { placedWorkloads } from "@/pages/overview/servers";
+import { confirmOff } from "@/pages/servers/detail";
 import { col } from "@/ui/columns";
 import { Facts, Failure, Time } from "@/ui/display";
 import { Card } from "@/ui/layout";
@@ -21,10 +22,11 @@ import { Table } from "@/ui/table";
 const lingerSeconds = 3600;
 const maxEvents = 1000;
 const maxSteps = 20;
+const maxConfirmations = 3;
 
 function Step({ events, start }: { events: ClusterEvent[]; start: number }) {
   const [first, last] = [events[0], events.at(-1)!].map((e) => duration(secondsOf(e) - start));
-  const subjects = [...new Map(events.map((e) => [subjectOf(e).name, subjectOf(e)])).values()];
+  const subjects = [...new Map(events.map((e) => [e.subjectId, subjectOf(e)])).values()];
   const [{ kind, reason, message, project }] = events;
   const isUniform = events.every((e) => e.message === message);
   return (
@@ -61,7 +63,7 @@ function Workloads({ rows, start }: { rows: Failover[]; start: number }) {
         {
           title: "Workload",
           value: (f) => f.lost.subjectName,
-          cell: (f) => <ResourceLink {...subjectOf(f.lost)}>{f.lost.subjectName}</ResourceLink>,
+          cell: (f) => <ResourceLink {...subjectOf(f.lost)} />,
         },
         col.state(state),
         { ...col.server(server), title: "New server" },
@@ -93,9 +95,14 @@ function Course({ incident }: { incident: Incident }) {
   const events = data?.events ?? [];
   const lost = failovers(events);
   const started = lost.flatMap((f) => (f.started ? secondsOf(f.started) - start : []));
+  const awaited = new Set(placedWorkloads().map(({ machine }) => machine.status?.assignedServerId));
+  const holding = live.server.all.filter((s) => !s.view.alive && awaited.has(s.id)).slice(0, maxConfirmations);
   const steps = timeline(events, incident);
   return (
-    <Card title={ended ? "Last failure" : "Failure"}>
+    <Card
+      title={ended ? "Last failure" : "Failure"}
+      actions={holding.map((s) => ({ ...confirmOff(s), label: `Confirm that ${s.name} is off` }))}
+    >
       <Failure error={error} />
       <Facts
         of={{
@@ -109,14 +116,18 @@ function Course({ incident }: { incident: Incident }) {
         }}
       />
       {data?.nextPageToken && <p class="muted">Only the latest {count(maxEvents, "event")} are considered.</p>}
-      {data && <Workloads rows={lost} start={start} />}
-      <h3>Timeline</h3>
-      <ol class="feed timeline" aria-label="Timeline">
-        {steps.slice(0, maxSteps).map((events) => (
-          <Step key={events[0].id} events={events} start={start} />
-        ))}
-      </ol>
-      <small>All durations count from the detection, when the server's lease had expired.</small>
+      <details open={!ended}>
+        <summary>Workloads and timeline</summary>
+        <div class="stack">
+          {data && <Workloads rows={lost} start={start} />}
+          <ol class="feed timeline" aria-label="Timeline">
+            {steps.slice(0, maxSteps).map((events) => (
+              <Step key={events[0].id} events={events} start={start} />
+            ))}
+          </ol>
+          <small>All durations count from the detection, when the server's lease had expired.</small>
+        </div>
+      </details>
     </Card>
   );
 }

@@ -72,7 +72,9 @@ function NextFailure({ of }: { of: Survivability }) {
   const servers = live.server.all.filter((s) => s.view.alive);
   const load = (s: Live<"server">) => s.view.machines + s.view.instances;
   const busiest = servers.toSorted((a, b) => load(b) - load(a)).at(0);
-  const risks = servers.flatMap(({ name, view }) => view.shutdownRisks.map((text) => ({ kind: "server", name, text })));
+  const risks = servers.flatMap(({ name, view }) =>
+    [...new Set(view.shutdownRisks)].map((text) => ({ kind: "server", name, text })),
+  );
   return (
     <Card title="Cost of the next failure">
       <p class={`dot ${of.servers ? "good" : "warn"}`}>
@@ -81,7 +83,7 @@ function NextFailure({ of }: { of: Survivability }) {
           : "The next server failure can cause an outage"}
         {of.detail && ` (${of.detail})`}.
       </p>
-      {busiest && load(busiest) > 0 && (
+      {of.servers > 0 && busiest && load(busiest) > 0 && (
         <p class="muted">
           Losing {serverLink(busiest.name)}, the busiest server, interrupts {count(load(busiest), "workload")} and takes{" "}
           {count(busiest.view.replicas, "replica")} offline.
@@ -92,7 +94,8 @@ function NextFailure({ of }: { of: Survivability }) {
         {[...Map.groupBy(risks, (risk) => risk.text)].slice(0, maxListed).map(([text, affected]) => (
           <li key={text}>
             <span>
-              Without <Links to={affected} />: <LinkedText text={text} />
+              Without {affected.length > 1 && "any of "}
+              <Links to={affected} />: <LinkedText text={text} />
             </span>
           </li>
         ))}
@@ -123,7 +126,7 @@ function Repairs() {
     )),
   ];
   return (
-    <Card title="Running repairs and tasks">
+    <Card title="Repairs and tasks">
       {items.length ? <ul class="feed">{items.slice(0, maxListed)}</ul> : <Empty>No repair or task is running.</Empty>}
       {items.length > maxListed && <small>and {items.length - maxListed} more</small>}
     </Card>
@@ -161,7 +164,7 @@ export function OverviewPage() {
         <Stat label="Volumes" to="/storage" states={live.volume.visible.map(volumeState)} good="healthy" />
         {can(rpc.backup.listUncoveredSubjects) && (
           <a class="card" href={href("/backups/policies")}>
-            <span class="muted">Backup policies</span>
+            <span class="muted">Backups</span>
             <span>
               <strong>{status.withoutBackupTotal}</strong> <span class="muted">not covered</span>
             </span>

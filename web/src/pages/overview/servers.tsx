@@ -79,7 +79,7 @@ function ServerCard({
             class={`tag dot ${alive ? toneOf(machineState(machine)) : "bad"}`}
             title={alive ? machineState(machine) : "lost"}
           >
-            <ResourceLink {...owner}>{machine.meta?.name}</ResourceLink>
+            <ResourceLink {...owner} label={machine.meta?.name} />
           </span>
         ))}
         {workloads.length > maxWorkloads && <small>and {workloads.length - maxWorkloads} more</small>}

@@ -59,7 +59,7 @@ const editAddresses = (server: Live<"server">) =>
     }),
   });
 
-const confirmOff = (server: Live<"server">) =>
+export const confirmOff = (server: Live<"server">) =>
   action(rpc.server.confirmServerOff, {
     ...on(server, "Confirm that it is off", "server confirm-off"),
     danger: "The workloads that wait for this server start elsewhere. If it is still running, they run twice.",
