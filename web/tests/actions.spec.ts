@@ -235,7 +235,7 @@ test("servers, disks and join tokens", async ({ page }) => {
   await performOn(page, "s3", "Edit roles", { compute: "" });
   await performOn(page, "s3", "Edit roles", { compute: "on" });
   await link(page, "Join tokens").click();
-  await page.locator("tbody button").last().click();
+  await page.getByRole("group", { name: "join tokens" }).locator("tbody button").last().click();
   await perform(page, "Remove");
   await link(page, "Rebalancing").click();
   await perform(page, "Rebalance now");
@@ -296,6 +296,25 @@ test("a certificate is installed, and an identity provider is configured", async
   await perform(page, "Disable");
   await perform(page, "Install certificate", { "Certificate chain (PEM)": pem.cert, "Private key (PEM)": pem.key });
   await expect(fact(page, "Certificate issuer")).toContainText("issuer");
+});
+
+test("a live migration is canceled", async ({ page }) => {
+  argon("cluster", "set", "--lease", "60s"); // The paused target must stay eligible.
+  const { leaderId, cluster, servers } = JSON.parse(argon("status", "-o", "json"));
+  const metas = (servers as { server: { meta: { id: string; name: string } } }[]).map(({ server }) => server.meta);
+  const target = metas.find(
+    ({ id, name }) => name !== "s1" && id !== leaderId && id !== cluster.console.serverId,
+  )!.name;
+  await openMachine(page, "staying", "--on", "s1");
+  await expectState(page, "running");
+  dev("pause", target);
+  argon("machine", "migrate", "staying", "--to", target, "--no-wait");
+  await click(page, "Cancel migration");
+  dev("resume", target);
+  await expectState(page, "running");
+  await expect(fact(page, "Server")).toHaveText("s1");
+  argon("machine", "rm", "staying", "--force", "--yes");
+  argon("cluster", "set", "--lease", "3s");
 });
 
 test("a stale replica is promoted", async ({ page }) => {

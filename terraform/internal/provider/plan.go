@@ -1,9 +1,9 @@
 package provider
 
 import (
-	"fmt"
 	"cmp"
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
 
@@ -138,7 +138,7 @@ func (p planning) tryCreation(ctx context.Context) error {
 	_, err = p.Resources.CreateResource(ctx, req)
 	switch missing := is(err, argonv1.ErrorReason_ERROR_REASON_NOT_FOUND); {
 	case missing && p.GetDocuments().GetHoldsData():
-		return fmt.Errorf("the replacement would destroy data, and might then fail: create what is missing first: %w", err)
+		return fmt.Errorf("the replacement would destroy data, and might then fail: first create the missing resource: %w", err)
 	case certain(err) != nil:
 		return fmt.Errorf("try the replacement under the name %s: %w", otherName(name), err)
 	}

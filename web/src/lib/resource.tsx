@@ -83,7 +83,7 @@ export const updateAction = <K extends Case>(field: K, spec: UnaryAction<Change<
     },
   });
 
-export const deleteAction = (field: Case, spec: UnaryAction<Fields<DeleteResourceRequest>, unknown>) =>
+const deleteAction = (field: Case, spec: UnaryAction<Fields<DeleteResourceRequest>, unknown>) =>
   action(writing(field, rpc.resource.deleteResource), {
     ...spec,
     request: async (...input) => ({ ...(await spec.request(...input)), kind: kindOf(field).name }),
