@@ -106,7 +106,8 @@ type appWait struct {
 }
 
 // isStable reports whether the app is in its desired state. If an instance has crashed recently, that state must
-// have lasted for some time, because an instance in a crash loop is briefly healthy after each start.
+// have lasted for some time, because an instance in a crash loop is briefly healthy after each start. The same holds
+// for a new instance that its restart policy would not restart.
 func (w *appWait) isStable(app *argonv1.App, now time.Time) bool {
 	if app.GetStatus().GetUpdating() || !AtDesiredState(app) {
 		w.readySince = time.Time{}
@@ -116,7 +117,8 @@ func (w *appWait) isStable(app *argonv1.App, now time.Time) bool {
 	unproven := slices.ContainsFunc(app.GetStatus().GetInstances(), func(m *argonv1.Machine) bool {
 		s := m.GetStatus()
 		young := now.Sub(s.GetSince().AsTime()) < appplan.MinHealthyTime
-		return client.IsRunning(m) && (s.GetCrashes() > 0 || w.deployment && young)
+		exitIsFinal := cmp.Or(m.GetSpec().GetContainer().GetRestart(), "always") != "always"
+		return client.IsRunning(m) && (s.GetCrashes() > 0 || (w.deployment || exitIsFinal) && young)
 	})
 	return !unproven || now.Sub(w.readySince) >= appplan.MinHealthyTime
 }
