@@ -31,6 +31,9 @@ func TestSystemContainerRules(t *testing.T) {
 	} {
 		editor.fails(want, "CreateMachine", container, "x", fields)
 	}
+	editor.ok("CreateVolume", `{"name": "own", "sizeBytes": 1048576}`)
+	editor.fails("specified twice", "CreateMachine", container, "x", `"volumeIds": ["own"], "volumes": [{"name": "own", "path": "/a"}]`)
+	editor.fails("duplicate new volume", "CreateMachine", container, "x", `"image": "root", "volumes": [{"name": "x", "path": "/a"}]`)
 	editor.fails("has no kernel", "CreateMachine", `{"name": "x", "spec": {"image": "root"}}`)
 	editor.fails("cannot change between", "UpdateMachine", `{"name": "ct", "updateMask": "spec.container"}`)
 	editor.fails("attaching or detaching", "UpdateMachine", `{"name": "ct", "spec": {"volumeIds": ["ct", "foreign"]}}`)

@@ -218,6 +218,9 @@ func attach(w standard.Write, m *catalogv1.Machine, v *catalogv1.Volume) error {
 		m.Run.Detaching = without(m.GetRun().GetDetaching(), []string{id})
 		return nil
 	}
+	if slices.Contains(m.GetSpec().GetVolumeIds(), id) {
+		return resource.Invalidf("%s: volume %s is specified twice", subject(m), v.GetMeta().GetName())
+	}
 	err := cmp.Or(volumes.CheckFree(st, v, "attach to "+subject(m).String()), volumes.CheckImportComplete(v), checkStoreClient(st, m, v))
 	if err != nil {
 		return err
