@@ -11,7 +11,7 @@ import { isProjectScoped } from "@/api/session";
 import { live, names } from "@/api/store";
 import { ErrorReason } from "@/gen/argon/v1/error_pb";
 import { type Amount, shellQuote } from "@/lib/format";
-import { commaList, FieldError, lines } from "@/lib/parse";
+import { FieldError, lines } from "@/lib/parse";
 import { toast } from "@/ui/toast";
 
 /** Form input by field name. A checkbox is "on" or empty, and a list has one item on each line. */
@@ -22,7 +22,7 @@ export type Choice = string | [string, string];
 
 export interface Field {
   label: string;
-  type?: "number" | "password" | "checkbox" | "list" | "commas" | "document" | "file" | "directory";
+  type?: "number" | "password" | "checkbox" | "list" | "document" | "file" | "directory";
   /** The initial input. A required select defaults to its first option. */
   value?: string | Amount | boolean | string[];
   /** The CLI flag with the same effect, without dashes. */
@@ -193,6 +193,9 @@ export function resolveValues(fields: Record<string, Field>, input: Values, proj
   return values;
 }
 
+export const shownFields = (fields: Record<string, Field>, values: Values) =>
+  Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
+
 export const changedFields = (fields: Record<string, Field>, values: Values) =>
   Object.keys(fields).filter((name) => values[name] !== initialValue(fields[name]));
 
@@ -251,7 +254,6 @@ function flagWords(field: Field, value: string, edit = false): string[] {
   if (field.type === "checkbox") return [value ? flag : `${flag}=false`];
   if (field.type === "list") return lines(value).flatMap((item) => [flag, item]);
   if (field.type === "password") return [flag]; // Such flags read standard input.
-  if (field.type === "commas") return [flag, commaList(value).join()];
   return [flag, field.type === "document" ? "FILE" : value];
 }
 

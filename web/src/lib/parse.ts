@@ -17,7 +17,6 @@ export const lines = (text: string) =>
     .split("\n")
     .map((line) => line.trim())
     .filter(Boolean);
-export const commaList = (text: string) => lines(text.replaceAll(",", "\n"));
 
 export function match(text: string, pattern: RegExp, noun: string, want: string): string[] {
   const groups = pattern.exec(text);

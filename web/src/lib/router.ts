@@ -25,11 +25,6 @@ export function href(path: string, project = currentProject.value): string {
   return project ? `${path}?${new URLSearchParams({ project })}` : path;
 }
 
-/** Returns the path of the page of an object that belongs to a project. */
-export function pathOf(section: "machines" | "apps" | "volumes", object: { project: string; name: string }): string {
-  return `/${section}/${object.project}/${object.name}`;
-}
-
 /** Handles the history buttons, and plain clicks on internal links. */
 export function startRouter() {
   addEventListener("popstate", () => (url.value = new URL(location.href)));

@@ -1,5 +1,5 @@
 import { useId, useState } from "preact/hooks";
-import { choices, type Field, type Values } from "@/lib/action";
+import { choices, type Field, shownFields, type Values } from "@/lib/action";
 import { lines } from "@/lib/parse";
 import { formatRow } from "@/lib/schema";
 
@@ -145,7 +145,7 @@ const maxUngrouped = 12;
 /** Shows the fields that apply. Those in a group are folded. */
 export function Fields({ fields, values, project, errors = {}, set }: FieldsProps) {
   const [query, setQuery] = useState("");
-  const shown = Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
+  const shown = shownFields(fields, values);
   const grid = (names: string[]) =>
     names.length > 0 && (
       <div class="fields">

@@ -13,6 +13,7 @@ import {
   type Field,
   rebase,
   resolveValues,
+  shownFields,
   type Submission,
   type Values,
 } from "@/lib/action";
@@ -103,8 +104,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
     const detail = errorDetail(error);
     if (detail?.losses.length) return { losses: detail.losses };
     if (!isConflict(error) || !action.edit || !reload) {
-      const shown = Object.keys(fields).filter((name) => !fields[name].when || fields[name].when(values));
-      return locate(error, shown);
+      return locate(error, shownFields(fields, values));
     }
     const { merged, notes } = rebase(input, fields, (await reload()).fields!);
     setInput(merged);

@@ -8,7 +8,8 @@ import { type AppRevision } from "@/gen/argon/v1/app_pb";
 import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { type Choice } from "@/lib/action";
 import { count } from "@/lib/format";
-import { param, pathOf } from "@/lib/router";
+import { resourcePath } from "@/lib/kind";
+import { param } from "@/lib/router";
 import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
 import { appState, rollbackNotice } from "@/pages/apps/list";
 import { ObjectEvents } from "@/pages/events";
@@ -156,7 +157,7 @@ export function AppPage({ project, name }: { project: string; name: string }) {
         </Card>
       )}
       <Tabs
-        base={pathOf("apps", app)}
+        base={resourcePath("app", app)}
         tabs={{
           Instances: <Instances app={app} />,
           Logs: can(rpc.app.readAppLog, project) && <Logs app={app} />,

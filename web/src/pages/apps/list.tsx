@@ -1,8 +1,8 @@
 import { type Live, live } from "@/api/store";
 import { DesiredState } from "@/gen/argon/v1/machine_pb";
 import { type Secret } from "@/gen/argon/v1/secret_pb";
+import { resourcePath } from "@/lib/kind";
 import { resourceKind } from "@/lib/resource";
-import { pathOf } from "@/lib/router";
 import { appActions, appMenu, createBus, runApp } from "@/pages/apps/actions";
 import { ComposeProjects } from "@/pages/apps/compose";
 import { portNames } from "@/pages/machines/detail";
@@ -35,7 +35,7 @@ function Apps({ jobs }: { jobs: boolean }) {
       actions={[!jobs && createBus(), runApp(jobs)]}
       menu={(a) => [...appActions(a), ...appMenu(a)]}
       columns={[
-        col.name((a) => pathOf("apps", a)),
+        col.name((a) => resourcePath("app", a)),
         col.state(appState),
         col.project(),
         jobs

@@ -4,7 +4,7 @@ import { type Live, live, serverName } from "@/api/store";
 import { type PublishedPort } from "@/gen/argon/v1/machine_pb";
 import { Acceleration } from "@/gen/argon/v1/server_pb";
 import { count } from "@/lib/format";
-import { pathOf } from "@/lib/router";
+import { resourcePath } from "@/lib/kind";
 import { ObjectEvents } from "@/pages/events";
 import { Exec } from "@/pages/exec";
 import { isSystemContainer, machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
@@ -102,7 +102,7 @@ export function MachinePage({ project, name }: { project: string; name: string }
       <Notices items={[status.devicesDetail, status.limitsDetail, ...status.closedPorts]} />
       <TaskTable tasks={runningTasks().filter((t) => t.record.subjectId === machine.id)} />
       <Tabs
-        base={pathOf("machines", machine)}
+        base={resourcePath("machine", machine)}
         tabs={{
           Summary: <Summary machine={machine} />,
           Screen: mayConnect && vm && <MachineScreen machine={machine} />,

@@ -6,8 +6,8 @@ import { type Live, live, names } from "@/api/store";
 import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { type Action, commandLine } from "@/lib/action";
 import { cores, count, duration, pairs } from "@/lib/format";
-import { writing } from "@/lib/kind";
-import { currentProject, href, navigate, param, pathOf } from "@/lib/router";
+import { resourcePath, writing } from "@/lib/kind";
+import { currentProject, href, navigate, param } from "@/lib/router";
 import {
   machineAddresses,
   machineMenu,
@@ -74,7 +74,7 @@ export function useMachineColumns(): TableProps<Live<"machine">>["columns"] {
   const sample = (m: Live<"machine">) => (isRunning(m) ? usage.get(m.id) : undefined);
   const since = (m: Live<"machine">) => (isRunning(m) ? m.status.since?.seconds : undefined);
   return [
-    col.name((m) => pathOf("machines", m)),
+    col.name((m) => resourcePath("machine", m)),
     col.state((m) => machineState(m.record)),
     col.project(),
     col.server((m) => m.status.serverName),

@@ -6,7 +6,8 @@ import { MachineState } from "@/gen/argon/v1/machine_pb";
 import { StoreHealth } from "@/gen/argon/v1/store_pb";
 import { VolumeHealth } from "@/gen/argon/v1/volume_pb";
 import { count, enumName } from "@/lib/format";
-import { currentProject, href, pathOf } from "@/lib/router";
+import { resourcePath } from "@/lib/kind";
+import { currentProject, href } from "@/lib/router";
 import { applyYaml } from "@/pages/apps/compose";
 import { appState } from "@/pages/apps/list";
 import { EventFeed } from "@/pages/events";
@@ -112,7 +113,7 @@ function Repairs() {
   const items = [
     ...volumes.map((v) => (
       <li>
-        <Link to={pathOf("volumes", v)}>{v.name}</Link>
+        <Link to={resourcePath("volume", v)}>{v.name}</Link>
         <span>
           <VolumeActivity volume={v} />
         </span>

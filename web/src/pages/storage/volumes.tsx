@@ -16,8 +16,8 @@ import {
 import { action, type Action, type Actions, nameField, on, replicasField, sizeField } from "@/lib/action";
 import { download } from "@/lib/download";
 import { bytes, enumName, sum } from "@/lib/format";
+import { resourcePath } from "@/lib/kind";
 import { createAction, resourceKind, updateAction } from "@/lib/resource";
-import { pathOf } from "@/lib/router";
 import { backUp } from "@/pages/backups/actions";
 import { ObjectEvents } from "@/pages/events";
 import { storageFields } from "@/pages/machines/form";
@@ -54,7 +54,7 @@ const replicaName = (r: Replica) =>
   serverName(r.serverId) + (r.state === ReplicaState.IN_SYNC ? "" : ` ${enumName(ReplicaState, r.state)}`);
 
 export const volumeColumns = (): TableProps<Live<"volume">>["columns"] => [
-  col.name((v) => pathOf("volumes", v)),
+  col.name((v) => resourcePath("volume", v)),
   col.state(volumeState, "Health"),
   col.project(),
   col.size("Size", (v) => v.status.sizeBytes),
@@ -375,7 +375,7 @@ export function VolumePage({ project, name }: { project: string; name: string })
       <Notices items={[status.advice]} />
       <Notices tone="idle" items={status.activity} />
       <Tabs
-        base={pathOf("volumes", volume)}
+        base={resourcePath("volume", volume)}
         tabs={{
           Summary: summary,
           Snapshots: <Snapshots volumes={[volume]} />,
