@@ -97,7 +97,7 @@ func TestNASOnDebian(t *testing.T) {
 	nfsPort, smbPort := freePort(t), freePort(t)
 	nas.write("ganesha.conf", nasGanesha, nas.dir, nfsPort, "127.0.0.1")
 	nas.write("smb.conf", nasSamba, nas.dir, smbPort)
-	nas.locally("mkdir -p -m 1777 files files/public; mkdir state; echo film >files/old; " +
+	nas.locally("mkdir -p -m 1777 files files/public files/child child; mkdir state; echo film >files/old; " +
 		`printf 's3cret\ns3cret\n' | smbpasswd -c smb.conf -s -a root`)
 	nas.serve("ganesha.nfsd -F -f ganesha.conf -L ganesha.log -p ganesha.pid")
 	nas.serve("smbd --foreground --no-process-group --configfile smb.conf")
@@ -131,7 +131,7 @@ volumes:
 func TestNASFailover(t *testing.T) {
 	t.Parallel()
 	c := routeCluster{startImageCluster(t)}
-	c.locally("mkdir -p files state root/bin; touch files/ledger; cp $(command -v busybox) root/bin; tar -C root -cf root.tar .")
+	c.locally("mkdir -p files/child child state root/bin; touch files/ledger; cp $(command -v busybox) root/bin; tar -C root -cf root.tar .")
 	c.write("ganesha.conf", nasGanesha, c.dir, 2049, clientAddress)
 	must(t, c.AtClients(func() error {
 		c.serve("ganesha.nfsd -F -f ganesha.conf -L ganesha.log -p ganesha.pid")
@@ -196,6 +196,10 @@ NFSV4 { Minor_Versions = 1; Graceless = true; Lease_Lifetime = 120; Only_Numeric
 EXPORT {
 	Export_Id = 1; Path = "%[1]s/files"; Pseudo = "/media"; Protocols = 4; SecType = sys; Access_Type = RW;
 	Squash = No_Root_Squash; FSAL { Name = VFS; }
+}
+EXPORT {
+	Export_Id = 2; Path = "%[1]s/child"; Pseudo = "/media/child"; Protocols = 4; SecType = sys; Access_Type = RW;
+	Squash = No_Root_Squash; FSAL { Name = VFS; } Filesystem_Id = 7.7;
 }
 `
 

@@ -103,7 +103,7 @@ func TestTerminalsAreLimited(t *testing.T) {
 }
 
 // TestAddedCapabilities sets the host name, which both the kernel and the seccomp profile allow only
-// with CAP_SYS_ADMIN.
+// with CAP_SYS_ADMIN. Only root gets an added capability.
 func TestAddedCapabilities(t *testing.T) {
 	for name, added := range map[string][]string{"default": nil, "added": {"SYS_ADMIN"}} {
 		t.Run(name, func(t *testing.T) {
@@ -115,7 +115,7 @@ func TestAddedCapabilities(t *testing.T) {
 				{Args: []string{"hostname", "other"}, User: "1"},
 				{Args: []string{"grep", "CapEff:.*a02425fb", "/proc/1/status"}},
 			} {
-				if exit, err := c.Exec(t.Context(), o); err != nil || (exit.Code == 0) != (added != nil) {
+				if exit, err := c.Exec(t.Context(), o); err != nil || (exit.Code == 0) != (added != nil && o.User == "") {
 					t.Errorf("%q as user %q: exit status %d, %v", o.Args, o.User, exit.Code, err)
 				}
 			}

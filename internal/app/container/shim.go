@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -20,6 +21,8 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/signals"
+	"github.com/argon-cluster/argon/internal/share"
+	"github.com/argon-cluster/argon/internal/share/nfsmount"
 )
 
 // This file implements the shim, the parent of a container's processes. The shim is the init
@@ -143,6 +146,7 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 		serving.Go(func() { healthFailure = k.monitorHealth(*h) })
 	}
 	serving.Go(k.killOnHelperExit)
+	serving.Go(k.exposeSubmounts)
 	exit, err := k.wait()
 	exit.OutOfMemory = kills.Any()
 	_ = l.Close()
@@ -169,6 +173,18 @@ func (k *shimState) killOnHelperExit() {
 	case <-k.helper.exited:
 		fmt.Fprintln(k.log, "the setup helper serving the container's volumes has exited")
 		_ = k.signal(unix.SIGKILL)
+	}
+}
+
+// exposeSubmounts lets the daemon abort the requests of every file system that the container enters on a NAS.
+func (k *shimState) exposeSubmounts() {
+	isNFS := func(m share.Mount) bool { return m.External != nil && m.External.Protocol == share.NFS }
+	if !slices.ContainsFunc(k.spec.Shares, isNFS) {
+		return
+	}
+	warn := func(err error) { fmt.Fprintln(k.log, "watch NFS submounts:", err) }
+	if err := nfsmount.ExposeSubmounts(k.main.Pid, SharesDir, warn); err != nil {
+		warn(err)
 	}
 }
 

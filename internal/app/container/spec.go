@@ -92,7 +92,7 @@ func ShareDir(i int) string { return filepath.Join(SharesDir, strconv.Itoa(i)) }
 // ExternalSuffix follows ShareDir in the path of the part of an external share that the container sees.
 func ExternalSuffix(p share.Protocol) string { return "." + string(p) }
 
-// SharesDir is the parent of all directories that ShareDir returns.
+// SharesDir is the parent of all directories that ShareDir returns, and of the shares' submounts.
 const SharesDir = runc.Dir + "/shares"
 
 // Mount makes a host resource available at a path in the container.

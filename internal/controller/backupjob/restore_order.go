@@ -93,8 +93,8 @@ func (p *plan) startAwaitedJobs(st *catalog.State, app *catalogv1.App) {
 			continue
 		}
 		missing := slices.DeleteFunc(backupplan.MountedNames(st, job), exists)
-		sharesFiles := writtenExternalShare(job) != "" && p.isCopy()
-		if len(missing) > 0 || sharesFiles || job.GetSpec().GetJob().GetSchedule() != "" || tenancy.Reserved(st, job) != "" {
+		wrongFiles := len(missing) > 0 || job.GetMountDropped() || writtenExternalShare(job) != "" && p.isCopy()
+		if wrongFiles || job.GetSpec().GetJob().GetSchedule() != "" || tenancy.Reserved(st, job) != "" {
 			p.notef("the app waits for job %s, which is stopped", dependency.GetApp())
 			continue
 		}

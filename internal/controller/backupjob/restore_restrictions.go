@@ -78,7 +78,7 @@ func (p *plan) stopIfMountDropped(saved, app *catalogv1.App) {
 	}
 	if slices.ContainsFunc(saved.GetSpec().GetTemplate().GetShares(), func(m *argonv1.ShareMount) bool { return !mounted[m.GetPath()] }) {
 		p.notef("the app is stopped, because it would write to its temporary layer instead of a removed share mount")
-		app.Desired = desiredStopped
+		app.Desired, app.MountDropped = desiredStopped, true
 	}
 }
 

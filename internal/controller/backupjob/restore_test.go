@@ -153,6 +153,18 @@ func TestRestoreStartsAwaitedJob(t *testing.T) {
 	}
 }
 
+func TestRestoreDoesNotStartJobWithoutItsMount(t *testing.T) {
+	st, p, job := catalog.NewState(), planOver(nil), appWith(t, `job {}`)
+	p.txn, p.to = &catalog.Txn{}, &argonv1.BackupSubject{Name: "copy"}
+	job.Meta = &argonv1.Meta{Id: "init", Name: "init", Revision: 1}
+	p.stopIfMountDropped(appWith(t, `job {} template {shares {name: "gone" path: "/data"}}`), job)
+	st.Apps.Put("init", job)
+	p.startAwaitedJobs(st, appWith(t, `depends_on {app: "init" condition: DEPENDENCY_CONDITION_COMPLETED}`))
+	if after, _ := p.txn.Preview(st); after.Apps.Get("init").GetDesired() != desiredStopped {
+		t.Errorf("the job was started; notes: %q", p.notes)
+	}
+}
+
 func TestRestoreMountsOnlyTheOriginalShare(t *testing.T) {
 	for name, tc := range map[string]struct {
 		savedID, id, originalID string

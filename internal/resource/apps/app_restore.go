@@ -24,7 +24,7 @@ func PlanRestore(ctx context.Context, w standard.Write, old, app *catalogv1.App,
 	} else {
 		restored := app
 		app = proto.CloneOf(old)
-		app.Meta, app.Desired = restored.GetMeta(), restored.GetDesired()
+		app.Meta, app.Desired, app.MountDropped = restored.GetMeta(), restored.GetDesired(), restored.GetMountDropped()
 		app.Restricted = old.GetRestricted() || restored.GetRestricted()
 		app.RequiredGrants = tenancy.RequiredGrants(st, old, restored, true)
 		if err := applySpec(st, app, restored.GetSpec(), timestamppb.New(now)); err != nil {

@@ -1,8 +1,10 @@
 package hostmount
 
 import (
+	"fmt"
 	"os"
-	"strings"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // mountInfo is an entry of a mount table; see proc_pid_mountinfo(5). This package reads the table
@@ -14,15 +16,18 @@ func (m mountInfo) isShare() bool {
 }
 
 // mountAt returns the topmost mount at path in a process's namespace, or the zero value if there is
-// none. The path must contain no symlinks, white space or backslashes.
-func mountAt(process, path string) (m mountInfo) {
-	table, _ := os.ReadFile("/proc/" + process + "/mountinfo") // a process that has exited has no mounts
-	for line := range strings.Lines(string(table)) {
-		mount, source, _ := strings.Cut(line, " - ")
-		if fields := strings.Fields(mount); len(fields) > 4 && fields[4] == path {
-			m.device = fields[2]
-			m.fileSystem, _, _ = strings.Cut(source, " ")
+// none. The path must contain no symlinks.
+func mountAt(process, path string) (top mountInfo) {
+	table, err := os.Open("/proc/" + process + "/mountinfo")
+	if err != nil {
+		return top // A process that has exited has no mounts.
+	}
+	defer table.Close()
+	mounts, _ := mountinfo.GetMountsFromReader(table, nil)
+	for _, m := range mounts {
+		if m.Mountpoint == path {
+			top = mountInfo{fmt.Sprintf("%d:%d", m.Major, m.Minor), m.FSType}
 		}
 	}
-	return m
+	return top
 }

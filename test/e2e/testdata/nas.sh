@@ -43,13 +43,18 @@ step "remove an instance that waits for an unreachable NAS"
 eventually opened argon app logs one
 run blocked --share external/nfs:/data -- sh -c "$writer" /data/blocked
 eventually opened argon app logs blocked
+run child --share external/nfs:/data -- sh -c "$writer" /data/child/blocked
+eventually opened argon app logs child
+expect ' /data/child nfs4 ' argon app exec child -- cat /proc/mounts
 ip route add $nas/32 dev dummy0 # Packets are lost without an error.
 must argon app exec one -- touch /dev/shm/signal
 must argon app exec blocked -- touch /dev/shm/signal
+must argon app exec child -- touch /dev/shm/signal
 argon app exec project-smb -- touch /data/blocked >/dev/null 2>&1 &
 sleep 5
 prints written argon app logs one && fail "a write to an unreachable NAS completed"
 must argon app rm blocked --force --yes
+must argon app rm child --force --yes
 must argon delete -f /project --yes
 
 step "start an instance while the NAS is unreachable"

@@ -71,7 +71,9 @@ type App struct {
 	// is created, replaced or started. Host access that a cluster admin added is not listed.
 	RequiredGrants []v1.HostAccess `protobuf:"varint,42,rep,packed,name=required_grants,json=requiredGrants,proto3,enum=argon.v1.HostAccess" json:"required_grants,omitempty"`
 	// For a restored share: the ID of the share whose data it continues. See Machine.original_id.
-	OriginalId    string `protobuf:"bytes,43,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
+	OriginalId string `protobuf:"bytes,43,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
+	// The latest restore of this app dropped one of its share mounts. No later restore starts the app for a dependent.
+	MountDropped  bool `protobuf:"varint,44,opt,name=mount_dropped,json=mountDropped,proto3" json:"mount_dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -239,11 +241,18 @@ func (x *App) GetOriginalId() string {
 	return ""
 }
 
+func (x *App) GetMountDropped() bool {
+	if x != nil {
+		return x.MountDropped
+	}
+	return false
+}
+
 var File_argon_catalog_v1_app_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_app_proto_rawDesc = "" +
 	"\n" +
-	"\x1aargon/catalog/v1/app.proto\x12\x10argon.catalog.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfd\x05\n" +
+	"\x1aargon/catalog/v1/app.proto\x12\x10argon.catalog.v1\x1a\x12argon/v1/app.proto\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x06\n" +
 	"\x03App\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.argon.v1.AppSpecR\x04spec\x120\n" +
@@ -271,7 +280,8 @@ const file_argon_catalog_v1_app_proto_rawDesc = "" +
 	"unverified\x12=\n" +
 	"\x0frequired_grants\x18* \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\x12\x1f\n" +
 	"\voriginal_id\x18+ \x01(\tR\n" +
-	"originalIdB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"originalId\x12#\n" +
+	"\rmount_dropped\x18, \x01(\bR\fmountDroppedB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_app_proto_rawDescOnce sync.Once

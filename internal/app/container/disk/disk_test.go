@@ -21,11 +21,10 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/argon-cluster/argon/internal/host/capability"
-
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/disk"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/nbd"

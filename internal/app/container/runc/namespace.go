@@ -7,10 +7,9 @@ import (
 	"os/exec"
 	"syscall"
 
-	"github.com/argon-cluster/argon/internal/host/capability"
-
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/nsenter"
 )
 

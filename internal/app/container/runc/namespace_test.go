@@ -4,9 +4,9 @@ import (
 	"os"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/host/capability"
-
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/capability"
 )
 
 func TestUserNamespaceOwner(t *testing.T) {

@@ -28,14 +28,14 @@ func Process(e Command, who specs.User, o *runopts.Options) *specs.Process {
 	return p
 }
 
-// capabilitiesOf returns the capability sets of a process. A user other than root gets only the
-// added capabilities, which must be ambient to survive execve.
+// capabilitiesOf returns the capability sets of a process. As in Docker, a user other than root starts with none, and
+// gains them only from a setuid program or from file capabilities.
 func capabilitiesOf(who specs.User, o *runopts.Options) *specs.LinuxCapabilities {
-	all, extra := ociCapabilities(o.Capabilities()), ociCapabilities(o.AddCapabilities)
+	all := ociCapabilities(o.Capabilities())
 	if who.UID == 0 {
 		return &specs.LinuxCapabilities{Bounding: all, Permitted: all, Effective: all}
 	}
-	return &specs.LinuxCapabilities{Bounding: all, Permitted: extra, Effective: extra, Inheritable: extra, Ambient: extra}
+	return &specs.LinuxCapabilities{Bounding: all}
 }
 
 func ociCapabilities(names []string) (prefixed []string) {

@@ -5,11 +5,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/host/capability"
-
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 )
 
