@@ -85,6 +85,9 @@ func SetField(m, from protoreflect.Message, path string) error {
 	return nil
 }
 
+// BackupLabel has the value Replaced on a volume that a restore in place has renamed, to give its name to a new volume.
+const BackupLabel, Replaced = "backup", "replaced"
+
 // LabelPath returns the path of one label.
 func LabelPath(key string) string { return LabelsPath + "." + key }
 

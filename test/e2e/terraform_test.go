@@ -21,13 +21,12 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
-
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/backup/repo"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -271,6 +270,10 @@ func TestTerraformExamples(t *testing.T) {
 	f.edit("network", `"work"`, `"home"`)
 	f.edit("machine", "cpus ", "priority = \"low\"\ncpus ")
 	f.applies("a rename after the import", "update argon_machine.db", "update argon_network.office", "update argon_share.files")
+	f.edit("machine", "cpus ", "on = \"s1\"\ncpus ")
+	f.run("apply -auto-approve")
+	f.edit("machine", `"s1"`, `"s2"`)
+	f.applies("another first server", "update argon_machine.db")
 	f.prints("machine migrate db", "")
 	f.plans("after a live migration")
 	lost := f.ByName(f.Running(f.S(1), "db"))
@@ -334,6 +337,33 @@ func TestTerraformUpgrade(t *testing.T) {
 		return slices.ContainsFunc([]string{"vm0", "vm1", "vm2"}, func(name string) bool { return f.Running(f.S(1), name) != "s1" })
 	})
 	f.plans("after a rebalance")
+}
+
+// TestTerraformRestore restores a volume in place, which gives the volume another ID.
+func TestTerraformRestore(t *testing.T) {
+	t.Parallel()
+	f := startTofu(t, "")
+	f.write("main.tf", `resource "argon_volume" "data" {
+		name       = "data"
+		size_bytes = "16MiB"
+	}
+	resource "argon_machine" "vm" {
+		name       = "vm"
+		volume_ids = [argon_volume.data.id]
+		stopped    = true
+	}
+	resource "argon_backup_target" "nas" {
+		name         = "nas"
+		url          = %q
+		recovery_key = %q
+	}`, t.TempDir(), repo.NewKey().Encode())
+	f.run("apply -auto-approve")
+	f.prints("backup create machine/vm", "")
+	f.prints("backup restore machine/vm --replace --yes", "")
+	if out := f.run("apply -auto-approve"); !strings.Contains(out, "0 added, 0 changed, 0 destroyed") {
+		t.Errorf("the apply after a restore has changed something:\n%s", out)
+	}
+	f.plans("after a restore")
 }
 
 // TestTerraformStore deploys Ceph, and creates a volume there.

@@ -128,6 +128,16 @@ func (a *Attribute) isSize() bool {
 	return !a.Output && a.Field.Kind() == protoreflect.Uint64Kind && strings.Contains(a.Name, "bytes")
 }
 
+// IsFirstServer reports whether an attribute only says where a machine starts for the first time.
+func (a *Attribute) IsFirstServer() bool {
+	return a.CreateOnly && schema.IsVMOnly(a.Field) && schema.RefersTo(a.Field).GetKind() == "server"
+}
+
+// replaces reports whether a change of an attribute requires a new resource.
+func (a *Attribute) replaces() bool {
+	return (a.Immutable || a.CreateOnly) && !a.Secret && !a.IsFirstServer()
+}
+
 // unreadable reports whether the state must remember an attribute, because the API does not return it.
 func (a *Attribute) unreadable() bool { return a.CreateOnly || schema.NamesSecret(a.Field) }
 

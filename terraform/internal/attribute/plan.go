@@ -105,7 +105,7 @@ func (p Planner) Replacements(l List, v Versions, parent path.Path) (paths path.
 		case a.Secret, v.Config == nil && (a.Chosen || a.CreateOnly):
 		case isObject(a.Field) && !a.Field.IsList():
 			paths = append(paths, p.Replacements(a.Children, v, parent.AtName(a.Name))...)
-		case (a.Immutable || a.CreateOnly) && p.changes(a, v):
+		case a.replaces() && p.changes(a, v):
 			paths = append(paths, parent.AtName(a.Name))
 		}
 	}

@@ -83,8 +83,8 @@ func (a *Attribute) help() string {
 		add(a.Field.Message() != nil && !a.Field.IsMap() && !isObject(a.Field), "A duration such as `1m30s`.")
 		add(schema.RefersTo(a.Field) != nil, "Refers to a resource of the kind `"+schema.RefersTo(a.Field).GetKind()+"`.")
 		add(schema.NeedsStop(a.Field), "Can change only while the workload is stopped.")
-		add(a.CreateOnly && a.Secret, "Applies only to a new resource.")
-		add((a.Immutable || a.CreateOnly) && !a.Secret && !isObject(a.Field), "**A change replaces the resource.**")
+		add(a.CreateOnly && !a.replaces(), "Applies only to a new resource.")
+		add(a.replaces() && !isObject(a.Field), "**A change replaces the resource.**")
 	}
 	return strings.TrimSpace(strings.Join(sentences, " "))
 }

@@ -127,6 +127,20 @@ func (o operation) current(ctx context.Context, state attribute.Object) (schema.
 	return o.find(ctx, o.GetName(), text(state, keyID), text(state, keyName))
 }
 
+// refreshed is like current, but returns the successor of a volume that a restore has replaced.
+func (o operation) refreshed(ctx context.Context, state attribute.Object) (schema.Object, error) {
+	r, err := o.current(ctx, state)
+	if r == nil || r.GetMeta().GetLabels()[schema.BackupLabel] != schema.Replaced {
+		return r, err
+	}
+	successor, err := o.get(ctx, o.GetName(), text(state, keyName))
+	if successor == nil || successor.GetMeta().GetId() == r.GetMeta().GetId() {
+		return r, err
+	}
+	o.warn(successor, "A restore has replaced its data. Terraform no longer manages the former volume, "+r.GetMeta().GetName()+".")
+	return successor, nil
+}
+
 func (o operation) warn(r schema.Object, warnings ...string) {
 	for _, w := range warnings {
 		o.diagnostics.AddWarning("Warning about "+schema.Noun(o.GetName())+" "+r.GetMeta().GetName(), w)

@@ -166,6 +166,9 @@ func (p planning) planUpdate(ctx context.Context) (attribute.Object, error) {
 	if err != nil || now == nil || attribute.HasUnknown(p.config) {
 		return p.plan(nil, attribute.Unknown{}), err
 	}
+	if p.spec.Contains(p.changesFirstServer) {
+		p.warn(now, "The machine does not move, because `on` applies only to its first start. Use `argon machine migrate`.")
+	}
 	req, err := p.updateRequest(p.config, p.prior, now)
 	if err != nil {
 		return nil, err
@@ -189,4 +192,8 @@ func (p planning) planUpdate(ctx context.Context) (attribute.Object, error) {
 		p.warn(now, "The update will fail, unless another change removes the cause: "+err.Error())
 	}
 	return p.plan(nil, attribute.Unknown{}), nil
+}
+
+func (p planning) changesFirstServer(a *attribute.Attribute) bool {
+	return a.IsFirstServer() && p.config[a.Name] != nil && p.prior[a.Name] != nil && p.config[a.Name] != p.prior[a.Name]
 }

@@ -49,7 +49,7 @@ func (m managed) Schema(ctx context.Context, _ resource.SchemaRequest, res *reso
 func (m managed) Read(ctx context.Context, req resource.ReadRequest, res *resource.ReadResponse) {
 	prior := objectOf(req.State.Raw)
 	m.run(ctx, "read", prior, &res.Diagnostics, func(ctx context.Context, o operation) error {
-		r, err := o.current(ctx, prior)
+		r, err := o.refreshed(ctx, prior)
 		if err != nil {
 			return err
 		}

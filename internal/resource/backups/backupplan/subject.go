@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/backup/retention"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -22,10 +23,10 @@ import (
 const (
 	// LabelBackup with the value Exclude hides an object from policies. A workload's volume with this
 	// label is left out of every backup, and is restored empty.
-	LabelBackup, Exclude = "backup", "exclude"
+	LabelBackup, Exclude = schema.BackupLabel, "exclude"
 	// Replaced is the value of LabelBackup on a volume that a restore has replaced. Policies skip the
 	// volume only while no workload uses it.
-	Replaced = "replaced"
+	Replaced = schema.Replaced
 )
 
 // Excluded reports whether a record is excluded from backups.
