@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/argon-cluster/argon/client"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -21,6 +19,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/backup/repo"

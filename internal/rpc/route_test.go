@@ -6,7 +6,6 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-
 	"github.com/argon-cluster/argon/internal/auth/authz"
 )
 

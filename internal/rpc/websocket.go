@@ -7,10 +7,12 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/coder/websocket"
 
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -24,6 +26,8 @@ const (
 	// sessionProtocol prefixes the subprotocol that replaces sessionHeader, because a page cannot set
 	// the headers of a WebSocket.
 	sessionProtocol = "session."
+	// probeInterval is the time between two empty messages to the client.
+	probeInterval = 5 * time.Second
 )
 
 func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
@@ -38,15 +42,19 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 	}
 	conn := websocket.NetConn(r.Context(), socket, websocket.MessageBinary)
 	ctx, cancel := context.WithCancel(r.Context())
-	defer cancel()
 	tunnel := &webSocketCall{Writer: conn, header: http.Header{}}
 	body, sink := io.Pipe()
-	var reader sync.WaitGroup
-	reader.Go(func() {
+	var helpers sync.WaitGroup
+	helpers.Go(func() {
 		defer cancel()
 		sink.CloseWithError(copyBody(ctx, sink, socket))
 	})
-	defer reader.Wait()
+	helpers.Go(func() {
+		defer cancel()
+		probe(ctx, conn)
+	})
+	defer helpers.Wait()
+	defer cancel()
 	defer conn.Close()
 	defer body.Close()
 
@@ -64,6 +72,15 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 		}
 	}
 	api.ServeHTTP(tunnel, call)
+}
+
+// probe returns once the client has gone. The reader cannot notice that while the call does not consume its input.
+func probe(ctx context.Context, conn io.Writer) {
+	for backoff.Sleep(ctx, probeInterval) == nil {
+		if _, err := conn.Write(nil); err != nil {
+			return
+		}
+	}
 }
 
 // copyBody copies the request's body from the socket, and returns once the socket has closed.

@@ -7,7 +7,10 @@ import (
 	"path/filepath"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -57,6 +60,38 @@ func TestWebBackups(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1})
 	c.Argon(c.S(1), "volume", "import", "data", image)
 	runPlaywright(c, "backups", "ARGON_TEST_TARGET="+target)
+}
+
+// TestWebRecovery finishes an upgrade, adopts an orphaned volume and connects to Ceph, in a browser.
+func TestWebRecovery(t *testing.T) {
+	ceph := cephtest.StartCluster(t)
+	path, catalog := filepath.Join(t.TempDir(), "argon"), filepath.Join(t.TempDir(), "catalog")
+	install(t, binaryAt(t, rollingUpgradeFrom), path)
+	c := harness.Up(t, devcluster.Options{Servers: 1, Binary: path})
+	s := c.S(1)
+	install(t, harness.Binary(t), path)
+	replaceDaemon(c, s, (*devcluster.Server).Reload)
+	c.Argon(s, "cluster", "backup", catalog)
+	c.Argon(s, "volume", "create", "later", "--size", "16MiB", "--replicas", "1")
+	c.Healthy(s, "later")
+	must(t, s.Stop(t.Context()))
+	c.Argon(s, "cluster", "restore", catalog, "--yes", "dev")
+	must(t, s.Start(t.Context()))
+	waitServerReady(c, s)
+	runPlaywright(c, "recovery", "ARGON_TEST_CEPH="+protojson.Format(ceph.Connection), "ARGON_TEST_CEPH_KEY="+ceph.Key)
+}
+
+// TestWebStorage manages an encrypted disk, a data address, a Ceph store and a mounted share, in a browser.
+func TestWebStorage(t *testing.T) {
+	harness.NeedRoot(t)
+	cephtest.Require(t)
+	device, target := cephtest.Device(t, osdBytes), t.TempDir()
+	c := harness.Up(t, devcluster.Options{Servers: 2, Netns: true, DataLink: true})
+	harness.DebianHost{
+		Programs: []string{"cryptsetup", "findfs", "wipefs", "blkid", "mkfs.xfs"}, Modules: []string{"dm-crypt", "xts", "ecb", "xfs"},
+		Setup: "export DM_DISABLE_UDEV=1; mkdir -p /run/cryptsetup; truncate -s 1G /spare; losetup /dev/loop7 /spare",
+	}.Join(c, "debian", "--roles", "store")
+	runPlaywright(c, "storage", "ARGON_TEST_DEVICE="+device, "ARGON_TEST_TARGET="+target)
 }
 
 // runPlaywright runs web/tests/SPEC.spec.ts against the cluster's console IP.

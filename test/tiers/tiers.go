@@ -73,11 +73,11 @@ var Long = []string{
 	// These tests build and boot Debian in containers.
 	"TestSystemContainer", "TestSystemContainerLifecycle", "TestSystemContainerImport", "TestSystemContainerOnDebian",
 	// These tests run OpenTofu, as `make test-terraform` does.
-	"TestTerraformExamples", "TestTerraformInterruptions", "TestTerraformUpgrade", "TestTerraformStore",
+	"TestTerraformExamples", "TestTerraformInterruptions", "TestTerraformUpgrade", "TestTerraformStore", "TestTerraformRestore",
 	// These tests use third-party clients.
 	"TestOpenAPIClient", "TestAnsibleInventory",
 	// These tests drive a browser for several minutes.
-	"TestWebScenario", "TestWebActions", "TestWebScale", "TestWebCompose", "TestWebBackups",
+	"TestWebScenario", "TestWebActions", "TestWebScale", "TestWebCompose", "TestWebBackups", "TestWebRecovery", "TestWebStorage",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.
 	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn",
 	"TestEncryptionAtRest", "TestEncryptedOSD", "TestEncryptedStore",

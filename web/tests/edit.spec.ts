@@ -255,7 +255,18 @@ test("an error appears beside its field", async ({ page }) => {
     await expect(page.getByRole("alert")).toBeInViewport();
     await inspect(page, `error-${field}`);
     await page.keyboard.press("Escape");
+    await expect(page.getByText("Press Escape again to discard your input.")).toBeVisible();
+    await page.keyboard.press("Escape");
+    await expect(page.locator("dialog")).toHaveCount(0);
   }
+});
+
+test("a removal says at once what prevents it, in the form's own words", async ({ page }) => {
+  argon("image", "import", "base", setting("IMAGE"));
+  argon("volume", "create", "derived", "--image", "base");
+  await page.goto("/images/default/base");
+  await button(page, "Remove").click();
+  await expect(page.locator("dialog .notice.bad")).toContainText(/derived.* with "First flatten/);
 });
 
 test("a conflicting edit loses nobody's input", async ({ page }) => {

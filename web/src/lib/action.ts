@@ -73,6 +73,8 @@ export interface Action {
   description?: ComponentChildren;
   /** Says what the action destroys or interrupts. */
   danger?: ComponentChildren;
+  /** Says why the action would fail now, unless the form's input removes the cause. */
+  obstacle?: string;
   fields?: Record<string, Field>;
   /** The form changes an existing object, so the command has only the changed flags. */
   edit?: boolean;

@@ -7,7 +7,7 @@ import {
   toBinary,
 } from "@bufbuild/protobuf";
 import { signal } from "@preact/signals";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { call, errorText, sessionEnded } from "@/api/client";
 import { can, requirement } from "@/api/session";
 import { syncCount } from "@/api/store";
@@ -65,4 +65,16 @@ export function preference(key: string, fallback: string) {
   const value = signal(localStorage.getItem(`argon.${key}`) ?? fallback);
   value.subscribe((text) => localStorage.setItem(`argon.${key}`, text));
   return value;
+}
+
+/** Returns a value that follows the argument, but changes at most once in each period. */
+export function useThrottled<T>(value: T, periodMs: number): T {
+  const [shown, setShown] = useState(value);
+  const latest = useRef(value);
+  latest.current = value;
+  useEffect(() => {
+    const timer = setInterval(() => setShown(latest.current), periodMs);
+    return () => clearInterval(timer);
+  }, [periodMs]);
+  return shown;
 }

@@ -18,7 +18,8 @@ export type Kinds = { [K in Case]: Extract<Resource["kind"], { case: K }>["value
 
 export const cases = ResourceSchema.fields.map((f) => f.localName as Case);
 const messageOf = (field: Case) => ResourceSchema.field[field].message!;
-export const kindOf = (field: Case) => getOption(messageOf(field), kindOption);
+const kinds = new Map(cases.map((field) => [field, getOption(messageOf(field), kindOption)]));
+export const kindOf = (field: Case) => kinds.get(field)!;
 export const caseOf = (kind: string) => cases.find((field) => kindOf(field).name === kind);
 export const nounOf = (field: Case) => kindOf(field).name.replaceAll("-", " ").replace(/ ip$/, " IP");
 export const inProjects = (field: Case) => kindOf(field).write?.scope === AccessScope.PROJECT;

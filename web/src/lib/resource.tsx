@@ -1,7 +1,7 @@
 // This file defines the actions that call the standard methods of ResourceService.
 
 import { type DescField, fromJson, getOption, type JsonObject, type MessageInitShape } from "@bufbuild/protobuf";
-import { call, pinned } from "@/api/client";
+import { call, errorText, pinned } from "@/api/client";
 import { rpc } from "@/api/rpc";
 import { showUpdate } from "@/api/store";
 import { type Meta, MetaSchema } from "@/gen/argon/v1/meta_pb";
@@ -83,11 +83,17 @@ export const updateAction = <K extends Case>(field: K, spec: UnaryAction<Change<
     },
   });
 
-const deleteAction = (field: Case, spec: UnaryAction<Fields<DeleteResourceRequest>, unknown>) =>
-  action(writing(field, rpc.resource.deleteResource), {
+function deleteAction(field: Case, name: string, spec: UnaryAction<Fields<DeleteResourceRequest>, unknown>): Action {
+  const kind = kindOf(field).name;
+  const base = action(writing(field, rpc.resource.deleteResource), {
     ...spec,
-    request: async (...input) => ({ ...(await spec.request(...input)), kind: kindOf(field).name }),
+    request: async (...input) => ({ ...(await spec.request(...input)), kind }),
   });
+  // The form itself asks for the confirmations.
+  const dryRun = { kind, name, validateOnly: true, force: true, acceptLoss: true };
+  const obstacle = () => call(rpc.resource.deleteResource, dryRun, spec).then(() => undefined, errorText);
+  return { ...base, load: async () => ({ ...base, obstacle: await obstacle() }) };
+}
 
 /** What the schema cannot say about the form of a creation or an edit. */
 export interface FormDesign<K extends Case> {
@@ -346,7 +352,7 @@ export function resourceKind<K extends Case>(field: K, design: KindDesign<K>) {
       danger: Action["danger"],
       more?: Partial<UnaryAction<Fields<DeleteResourceRequest>, unknown>>,
     ) =>
-      deleteAction(field, {
+      deleteAction(field, meta!.name, {
         ...removal(subject(meta!), design.command, danger),
         title: `Remove ${nounOf(field)} ${meta!.name}`,
         done: () => leave(resourcePath(kind, meta!), design.list),

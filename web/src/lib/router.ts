@@ -41,3 +41,6 @@ export function startRouter() {
 export function leave(objectPath: string, listPath: string) {
   if (`${currentPath.value}/`.startsWith(`${objectPath}/`)) navigate(href(listPath));
 }
+
+/** The path of a server's page. */
+export const serverPath = (name: string) => `/servers/all/${encodeURIComponent(name)}`;

@@ -33,13 +33,20 @@ export const isSecret = (f: DescField) => !!f.proto.options?.debugRedact;
 export const hasPresence = (f: DescField) => f.presence === FeatureSet_FieldPresence.EXPLICIT;
 export const targetKind = (f: DescField) => getOption(f, refers_to).kind;
 
-/** Returns the leaves that clients can set in a message. */
-export function leavesOf(message: DescMessage, parents: DescField[] = []): Leaf[] {
+function findLeaves(message: DescMessage, parents: DescField[]): Leaf[] {
   return message.fields.flatMap((field) => {
     if (getOption(field, output_only) || (parents.length > 0 && getOption(field, vm_only))) return [];
-    if (field.fieldKind === "message" && isObject(field)) return leavesOf(field.message, [...parents, field]);
+    if (field.fieldKind === "message" && isObject(field)) return findLeaves(field.message, [...parents, field]);
     return { path: [...parents, field].map((f) => f.jsonName).join("."), field, parents };
   });
+}
+
+const knownLeaves = new Map<DescMessage, Leaf[]>();
+
+/** Returns the leaves that clients can set in a message. The caller must not modify the result. */
+export function leavesOf(message: DescMessage): Leaf[] {
+  if (!knownLeaves.has(message)) knownLeaves.set(message, findLeaves(message, []));
+  return knownLeaves.get(message)!;
 }
 
 const initialisms =

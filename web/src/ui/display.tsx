@@ -3,7 +3,7 @@ import { signal } from "@preact/signals";
 import { type ComponentChildren, type VNode } from "preact";
 import { type Choice, choices } from "@/lib/action";
 import { type Amount, bytes, relative } from "@/lib/format";
-import { href, param, setParam } from "@/lib/router";
+import { href, param, serverPath, setParam } from "@/lib/router";
 import { toast, toastError, type Tone } from "@/ui/toast";
 
 const tones: Record<string, Tone> = {};
@@ -139,7 +139,7 @@ export function Copyable({ text }: { text: string }) {
 export const Link = ({ to, children }: { to: string; children: ComponentChildren }) => (
   <a href={href(to)}>{children}</a>
 );
-export const serverLink = (name?: string) => name && <Link to={`/servers/all/${name}`}>{name}</Link>;
+export const serverLink = (name?: string) => name && <Link to={serverPath(name)}>{name}</Link>;
 
 export function Select({
   label,

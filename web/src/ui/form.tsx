@@ -50,13 +50,21 @@ interface Outcome {
   result?: ComponentChildren;
 }
 
+/** Replaces the CLI's flags in a message with the labels of their fields. */
+const withLabels = (message: string, fields: Field[]) =>
+  message.replace(/(?<= )--([a-z-]+)/g, (word, flag) => {
+    const label = fields.find((field) => field.flag === flag)?.label;
+    return label ? `"${label}"` : word;
+  });
+
 /** Puts an error beside the shown field that it is about, if there is one. */
-function locate(error: unknown, shown: string[]): Outcome {
+function locate(error: unknown, fields: Record<string, Field>, values: Values): Outcome {
   if (sessionEnded.value) return { error: "Your session had ended. Submit the form again." };
   const path =
     error instanceof FieldError ? error.field : errorDetail(error)?.field.replace(/^(meta|spec)\.|\[.*/g, "");
-  const name = shown.find((name) => path && isBelow(path, name));
-  return name ? { fieldErrors: { [name]: errorText(error) } } : { error: errorText(error) };
+  const name = shownFields(fields, values).find((name) => path && isBelow(path, name));
+  const message = withLabels(errorText(error), Object.values(fields));
+  return name ? { fieldErrors: { [name]: message } } : { error: message };
 }
 
 interface FormProps {
@@ -96,16 +104,26 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   const reviewed = useRef(input);
   // The dialog could not focus a form that it had yet to load.
   useEffect(() => {
-    if (reload && onClose) element.current?.querySelector<HTMLElement>("input, select, textarea")?.focus();
+    if (reload && onClose) element.current?.querySelector<HTMLElement>("input, select, textarea, summary")?.focus();
   }, []);
+  // Escape discards input only if it is pressed twice.
+  const [warnedAt, setWarnedAt] = useState<Values>();
+  useEffect(() => {
+    const warn = (event: Event) => {
+      if (!Object.keys(input).length || warnedAt === input || busy) return;
+      event.preventDefault();
+      setWarnedAt(input);
+    };
+    const form = element.current;
+    form?.addEventListener("discard", warn);
+    return () => form?.removeEventListener("discard", warn);
+  });
   const needsReview = !!action.review && !(review && reviewed.current === input);
 
   async function explain(error: unknown): Promise<Outcome> {
     const detail = errorDetail(error);
     if (detail?.losses.length) return { losses: detail.losses };
-    if (!isConflict(error) || !action.edit || !reload) {
-      return locate(error, shownFields(fields, values));
-    }
+    if (!isConflict(error) || !action.edit || !reload) return locate(error, fields, values);
     const { merged, notes } = rebase(input, fields, (await reload()).fields!);
     setInput(merged);
     const changedBy = error instanceof Conflict ? error.changedBy : detail?.changedBy;
@@ -155,6 +173,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
     <form ref={element} class="form" onSubmit={submit}>
       <div class="stack">
         {action.description && <div class="muted">{action.description}</div>}
+        {action.obstacle && <div class="notice bad">{withLabels(action.obstacle, Object.values(fields))}</div>}
         {action.danger && <div class="notice warn">{action.danger}</div>}
         <Fields
           {...{ fields, values, project: values.project, errors: fieldErrors }}
@@ -192,7 +211,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
         )}
         <div class="row end">
           <span class="muted" role="status">
-            {busy}
+            {busy ?? (warnedAt === input && "Press Escape again to discard your input.")}
           </span>
           {onClose && (
             <button type="button" onClick={onClose}>

@@ -1,4 +1,6 @@
+import { computed } from "@preact/signals";
 import { live } from "@/api/store";
+import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { caseOf, inProjects, resourcePath, watched } from "@/lib/kind";
 import { Link } from "@/ui/display";
 
@@ -57,11 +59,22 @@ export function LinkedText({ text, project }: { text: string; project?: string }
   );
 }
 
-/** Returns the workload that owns a machine record, which may be an instance or the file server of a share. */
-export function workloadOf(id: string): Ref | undefined {
-  const machine = live.machine.get(id);
-  const app = live.app.all.find((a) => a.status.instances.some((i) => i.meta?.id === id));
-  const share = live.share.all.find((s) => s.status.fileServer?.meta?.id === id);
-  const [kind, entry] = machine ? ["machine", machine] : app ? ["app", app] : ["share", share];
-  return entry && { kind, name: entry.name, project: entry.project };
+export interface Workload extends Ref {
+  machine: Machine;
 }
+
+/** Returns the machines, the instances of apps and the file servers of shares, each with its owner. */
+export const placedWorkloads = (scope: "visible" | "all" = "visible"): Workload[] => [
+  ...live.machine[scope].map(({ name, project, record }) => ({ kind: "machine", name, project, machine: record })),
+  ...live.app[scope].flatMap(({ name, project, status }) =>
+    status.instances.map((machine) => ({ kind: "app", name, project, machine })),
+  ),
+  ...live.share[scope].flatMap(({ name, project, status }) =>
+    status.fileServer ? { kind: "share", name, project, machine: status.fileServer } : [],
+  ),
+];
+
+const owners = computed(() => new Map(placedWorkloads("all").map((w) => [w.machine.meta?.id, w])));
+
+/** Returns the workload that owns a machine record. */
+export const workloadOf = (id: string): Ref | undefined => owners.value.get(id);

@@ -130,6 +130,8 @@ async function applyDefinition(machine: Machine, files: File[], project: string)
 }
 
 async function upload(machine: Machine, { project }: Values, { files = [], onProgress }: Submission) {
+  const archive = files.find((file) => /\.(vma|xva|tar|tgz)\b/.test(file.name));
+  if (archive) throw new Error(`${archive.name} must be unpacked on your computer. Use the equivalent command.`);
   const { disks, notes } = await applyDefinition(machine, files, project);
   const socket = openSocket(rpc.machine.importMachine, project, (r) => {
     onProgress(`${r.phase} ${bytes(r.doneBytes)}`);

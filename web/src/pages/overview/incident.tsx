@@ -6,22 +6,22 @@ import { type Event as ClusterEvent } from "@/gen/argon/v1/event_pb";
 import { type Machine } from "@/gen/argon/v1/machine_pb";
 import { VolumeHealth } from "@/gen/argon/v1/volume_pb";
 import { count, duration } from "@/lib/format";
-import { useQuery } from "@/lib/hooks";
+import { useQuery, useThrottled } from "@/lib/hooks";
 import { type Failover, failovers, type Incident, latestIncident, secondsOf, timeline } from "@/lib/incident";
 import { subjectOf } from "@/pages/events";
 import { machineState } from "@/pages/machines/actions";
-import { placedWorkloads } from "@/pages/overview/servers";
 import { confirmOff } from "@/pages/servers/detail";
 import { col } from "@/ui/columns";
 import { Facts, Failure, Time } from "@/ui/display";
 import { Card } from "@/ui/layout";
-import { LinkedText, Links, ResourceLink } from "@/ui/links";
+import { LinkedText, Links, placedWorkloads, ResourceLink } from "@/ui/links";
 import { Table } from "@/ui/table";
 
 /** The overview keeps showing an incident for this long after its last server has returned. */
 const lingerSeconds = 3600;
 const maxEvents = 1000;
 const maxSteps = 20;
+const reloadMs = 1000;
 const maxConfirmations = 3;
 
 function Step({ events, start }: { events: ClusterEvent[]; start: number }) {
@@ -90,7 +90,8 @@ function Course({ incident }: { incident: Incident }) {
   // The events of workloads can precede that of their server.
   const since = timestampFromMs(1000 * (start - 5));
   const until = timestampFromMs(1000 * (secondsOf(ended ?? losses.at(-1)!) + lingerSeconds));
-  const options = { version: recentEvents.value[0]?.id };
+  // A failure causes many events in each second.
+  const options = { version: useThrottled(recentEvents.value[0]?.id, reloadMs) };
   const { data, error } = useQuery(rpc.event.listEvents, { since, until, limit: maxEvents }, options);
   const events = data?.events ?? [];
   const lost = failovers(events);

@@ -1,6 +1,5 @@
 import { seesCluster } from "@/api/session";
-import { type Live, live } from "@/api/store";
-import { type Machine } from "@/gen/argon/v1/machine_pb";
+import { type Live } from "@/api/store";
 import { type Sample } from "@/gen/argon/v1/metrics_service_pb";
 import { cores, count } from "@/lib/format";
 import { machineState } from "@/pages/machines/actions";
@@ -8,25 +7,10 @@ import { serverState } from "@/pages/servers/detail";
 import { serversByZone } from "@/pages/servers/list";
 import { useUsage } from "@/ui/charts";
 import { Badge, Link, Meter, serverLink, toneOf } from "@/ui/display";
-import { type Ref, ResourceLink } from "@/ui/links";
+import { placedWorkloads, ResourceLink, type Workload } from "@/ui/links";
 
 const maxServers = 12;
 const maxWorkloads = 15;
-
-interface Workload extends Ref {
-  machine: Machine;
-}
-
-/** Returns the machines, the instances of apps and the file servers of shares, each with its owner. */
-export const placedWorkloads = (): Workload[] => [
-  ...live.machine.visible.map(({ name, project, record }) => ({ kind: "machine", name, project, machine: record })),
-  ...live.app.visible.flatMap(({ name, project, status }) =>
-    status.instances.map((machine) => ({ kind: "app", name, project, machine })),
-  ),
-  ...live.share.visible.flatMap(({ name, project, status }) =>
-    status.fileServer ? { kind: "share", name, project, machine: status.fileServer } : [],
-  ),
-];
 
 function Usage({ server: { view, record }, sample }: { server: Live<"server">; sample?: Sample }) {
   const { usage } = view;

@@ -7,7 +7,7 @@ import { Role } from "@/gen/argon/v1/server_pb";
 import { action, type Actions, labelsField, on, removal } from "@/lib/action";
 import { bytes, count, enumName, pairs } from "@/lib/format";
 import { lines, parseEnum, parseLabels, removedKeys } from "@/lib/parse";
-import { leave } from "@/lib/router";
+import { leave, serverPath } from "@/lib/router";
 import { HostDevices } from "@/pages/servers/devices";
 import { ObjectEvents } from "@/pages/events";
 import { powerActions } from "@/pages/machines/actions";
@@ -105,7 +105,7 @@ export function serverActions(server: Live<"server">): Actions {
       ),
       fields: { force: { label: "The server is permanently lost", type: "checkbox", flag: "force" } },
       request: (v) => ({ name, force: !!v.force }),
-      done: () => leave(`/servers/all/${name}`, "/servers"),
+      done: () => leave(serverPath(name), "/servers"),
     }),
   ];
 }
@@ -162,7 +162,7 @@ export function ServerPage({ name }: { name: string }) {
         </Card>
       )}
       <Tabs
-        base={`/servers/all/${name}`}
+        base={serverPath(name)}
         tabs={{
           Summary: summary,
           Machines: <Machines server={name} />,

@@ -11,6 +11,7 @@ import { action, on } from "@/lib/action";
 import { bytes, compare, cores, enumName } from "@/lib/format";
 import { useQuery } from "@/lib/hooks";
 import { lines } from "@/lib/parse";
+import { serverPath } from "@/lib/router";
 import { serverActions, serverState } from "@/pages/servers/detail";
 import { DevicePools } from "@/pages/servers/devices";
 import { useUsage } from "@/ui/charts";
@@ -26,7 +27,7 @@ function useServerColumns(): Column<Live<"server">>[] {
   const usage = useUsage({ serversOnly: true });
   const ifUp = <T,>(s: Live<"server">, value: T) => (s.view.alive ? value : undefined);
   const basic: Column<Live<"server">>[] = [
-    col.name((s) => `/servers/all/${s.name}`),
+    col.name((s) => serverPath(s.name)),
     col.text("Zone", (s) => s.record.zone, 100),
     col.state(serverState),
   ];
