@@ -126,9 +126,6 @@ func (c Service) execute(ctx context.Context, s Step, report *argonv1.ApplyRespo
 	res, err := mutate(ctx, c, c.Resources.UpdateResource, s.update())
 	report.Warnings = append(report.Warnings, res.GetWarnings()...)
 	report.UpdatedApps, report.PendingRestart = res.GetUpdatedApps(), res.GetPendingRestart()
-	if s.appSpec() != nil {
-		report.UpdatedApps = nil // The client waits for the apps in its files anyway.
-	}
 	runsNow := s.appSpec().GetJob().GetSchedule() == "" && !s.appSpec().GetStopped()
 	if err == nil && s.isComposeService() && runsNow { // as "docker compose up" does
 		_, err = mutate(ctx, c, c.Apps.StartApp, &argonv1.StartAppRequest{Name: s.Name})

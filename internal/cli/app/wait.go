@@ -117,7 +117,7 @@ func (w *appWait) isStable(app *argonv1.App, now time.Time) bool {
 	unproven := slices.ContainsFunc(app.GetStatus().GetInstances(), func(m *argonv1.Machine) bool {
 		s := m.GetStatus()
 		young := now.Sub(s.GetSince().AsTime()) < appplan.MinHealthyTime
-		exitIsFinal := cmp.Or(m.GetSpec().GetContainer().GetRestart(), "always") != "always"
+		exitIsFinal := appplan.CanStayStopped(m.GetSpec().GetContainer().GetRestart())
 		return client.IsRunning(m) && (s.GetCrashes() > 0 || (w.deployment || exitIsFinal) && young)
 	})
 	return !unproven || now.Sub(w.readySince) >= appplan.MinHealthyTime

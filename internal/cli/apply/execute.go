@@ -66,6 +66,7 @@ func Execute(
 			sess.Warn(strandedRoutes(first))
 			return err
 		}
+		maps.DeleteFunc(updated, func(name string, _ uint32) bool { _, awaited := revisions[name]; return awaited })
 		if err := app.AwaitUpdates(ctx, sess, c, updated, wait); err != nil {
 			return err
 		}
@@ -96,8 +97,8 @@ func stepsBeforeSeeds(steps []*argonv1.ApplyStep, seeds []compose.Seed) []*argon
 	return nil
 }
 
-// runSteps asks the server to run steps, and shows the progress. It adds to updated the new revisions of the apps that
-// use a changed secret, which need not be in the files.
+// runSteps asks the server to run steps, and shows the progress. It adds to updated the new revisions of apps. Those that
+// use a changed secret need not be in the files.
 func runSteps(
 	ctx context.Context, sess *session.Session, c *client.Client,
 	files []*argonv1.ManifestFile, steps []*argonv1.ApplyStep, updated map[string]uint32,

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
@@ -19,7 +21,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/image/p2v"
 	"github.com/argon-cluster/argon/internal/image/vmimport"
-	"google.golang.org/protobuf/proto"
 )
 
 // This file applies an imported machine's original settings, unless flags override them.

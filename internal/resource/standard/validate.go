@@ -7,14 +7,13 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/resource"
-
 	"buf.build/go/protovalidate"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 // fieldError is an error about the field at a path of a resource.

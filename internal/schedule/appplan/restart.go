@@ -5,9 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/argon-cluster/argon/internal/catalog"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 )
 
 // StaysStopped reports whether a restart policy (Container.restart) keeps an instance stopped after it has exited with a
@@ -23,6 +22,9 @@ func StaysStopped(policy string, code, restarts int) bool {
 	}
 	return name == "no"
 }
+
+// CanStayStopped reports whether a restart policy keeps an instance stopped after some exit.
+func CanStayStopped(policy string) bool { return StaysStopped(policy, 0, 0) }
 
 // HasEnded reports whether the restart policy of an instance keeps it stopped, and if so whether its exit code was 0.
 func HasEnded(m *catalogv1.Machine) (ended, succeeded bool) {
