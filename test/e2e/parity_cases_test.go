@@ -82,7 +82,7 @@ var parityCases = []parityCase{
 	{name: "caps-drop-all", flags: "--cap-drop ALL --cap-add KILL", script: printCaps + "; chown 1 /tmp", code: 1},
 	{
 		name: "caps-user-added", image: v1.Config{User: "app"}, flags: "--cap-drop ALL --cap-add KILL", script: printCaps,
-		differs: "Added capabilities", argon: "CapEff:\t0000000000000000",
+		differs: "Added capabilities", argon: `CapEff:\t0000000000000000`,
 	},
 	{name: "caps-ping", podmanFlags: dockerCaps, script: "ping -c 1 127.0.0.1 | grep transmitted"},
 	{name: "caps-net-admin", flags: "--cap-add NET_ADMIN", script: "ip addr add 192.0.2.9/32 dev lo"},

@@ -264,16 +264,16 @@ func TestTerraformExamples(t *testing.T) {
 	f.applies("another order of the ports", "update argon_machine.db")
 	undo()
 	f.refuses("machine", "cpus ", "labels = { a = null }\ncpus ", "null")
+	f.edit("machine", "cpus ", "on = \"s1\"\ncpus ")
+	f.run("apply -auto-approve")
+	f.edit("machine", `"s1"`, `"s2"`)
+	f.applies("another first server", "update argon_machine.db")
 
 	f.reimport("update argon_secret.database") // It sends the value, because secrets_version is new.
 	f.edit("share", "office.id", "office.name")
 	f.edit("network", `"work"`, `"home"`)
 	f.edit("machine", "cpus ", "priority = \"low\"\ncpus ")
 	f.applies("a rename after the import", "update argon_machine.db", "update argon_network.office", "update argon_share.files")
-	f.edit("machine", "cpus ", "on = \"s1\"\ncpus ")
-	f.run("apply -auto-approve")
-	f.edit("machine", `"s1"`, `"s2"`)
-	f.applies("another first server", "update argon_machine.db")
 	f.prints("machine migrate db", "")
 	f.plans("after a live migration")
 	lost := f.ByName(f.Running(f.S(1), "db"))
@@ -359,7 +359,7 @@ func TestTerraformRestore(t *testing.T) {
 	}`, t.TempDir(), repo.NewKey().Encode())
 	f.run("apply -auto-approve")
 	f.prints("backup create machine/vm", "")
-	f.prints("backup restore machine/vm --replace --yes", "")
+	f.prints("backup restore machine/vm --replace", "")
 	if out := f.run("apply -auto-approve"); !strings.Contains(out, "0 added, 0 changed, 0 destroyed") {
 		t.Errorf("the apply after a restore has changed something:\n%s", out)
 	}

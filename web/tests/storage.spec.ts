@@ -17,7 +17,7 @@ test("the key of an encrypted disk is shown and rotated", async ({ page }) => {
 
 test("the data address of a server is removed", async ({ page }) => {
   await page.goto("/servers/all/s2");
-  await performOn(page, "", "Edit addresses", { "Data address": "none" });
+  await perform(page, "Edit addresses", { "Data address": "none" });
   await expect(() => expect(argon("server", "show", "s2", "-o", "json")).not.toContain("dataAddress")).toPass();
 });
 

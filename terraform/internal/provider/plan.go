@@ -195,5 +195,6 @@ func (p planning) planUpdate(ctx context.Context) (attribute.Object, error) {
 }
 
 func (p planning) changesFirstServer(a *attribute.Attribute) bool {
-	return a.IsFirstServer() && p.config[a.Name] != nil && p.prior[a.Name] != nil && p.config[a.Name] != p.prior[a.Name]
+	was, is := text(p.prior, a.Name), text(p.config, a.Name)
+	return a.IsFirstServer() && was != "" && is != "" && was != is
 }
