@@ -548,6 +548,8 @@ func (*fakeImages) Suspect(string) bool { return false }
 
 func (*fakeImages) Repair(context.Context, *catalogv1.Image, []*argonv1.Server) error { return nil }
 
+func (*fakeImages) Unpack(context.Context, string, func(int64)) error { return nil }
+
 func (*fakeImages) RemoveTree(context.Context, string) error { return nil }
 
 func (i *fakeImages) Fetch(_ context.Context, image *catalogv1.Image, from []*argonv1.Server, _ func(copied, checked int64)) error {

@@ -24,6 +24,7 @@ func toMachine(id string) string                 { return "machine/" + id }
 func toCheckpoint(id string) string              { return "checkpoint/" + id }
 func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
+func toFailoverTarget(serverID string) string    { return "failover-target/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
@@ -179,6 +180,9 @@ func machineLinks(m *catalogv1.Machine) []string {
 	if id := m.GetAssignment().GetLastServerId(); id != "" {
 		links = append(links, toLast(id))
 	}
+	if id := m.GetFailoverTarget().GetServerId(); id != "" {
+		links = append(links, toFailoverTarget(id))
+	}
 	return links
 }
 
@@ -303,9 +307,9 @@ func (st *State) AppsEverywhere() iter.Seq[*catalogv1.App] {
 	return st.Apps.Linked(everywhere)
 }
 
-// MachinesLastOn yields the stopped machines that last ran on a server.
-func (st *State) MachinesLastOn(serverID string) iter.Seq[*catalogv1.Machine] {
-	return st.Machines.Linked(toLast(serverID))
+// MachinesFailingOverTo yields the workloads whose failover target is a server.
+func (st *State) MachinesFailingOverTo(serverID string) iter.Seq[*catalogv1.Machine] {
+	return st.Machines.Linked(toFailoverTarget(serverID))
 }
 
 // MachinesFrom yields the machines that are moving off a server and have not yet arrived elsewhere.
@@ -478,7 +482,7 @@ func (st *State) ImagesToRun(m *catalogv1.Machine) (ids []string) {
 	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
 		ids = append(ids, id)
 	}
-	if id := m.GetInstanceOf().GetNextImageId(); id != "" && record.HasGuest(m) {
+	if id := nextImage(m); id != "" {
 		ids = append(ids, id)
 	}
 	for _, name := range record.BootImages(m) {
@@ -487,6 +491,35 @@ func (st *State) ImagesToRun(m *catalogv1.Machine) (ids []string) {
 		}
 	}
 	return ids
+}
+
+// nextImage returns the ID of the image to which a running instance is about to be updated, or "".
+func nextImage(m *catalogv1.Machine) string {
+	if !record.HasGuest(m) {
+		return ""
+	}
+	return m.GetInstanceOf().GetNextImageId()
+}
+
+// ImagesNeededOn returns the IDs of the images of the workloads that run on a server, that last ran there, or that would fail
+// over to it. The value is true for an image that is needed now, and not only in advance.
+func (st *State) ImagesNeededOn(serverID string) map[string]bool {
+	ids := map[string]bool{}
+	for _, link := range []string{toFailoverTarget(serverID), toLast(serverID), toServer(serverID)} {
+		for m := range st.Machines.Linked(link) {
+			for _, id := range st.ImagesToRun(m) {
+				ids[id] = link == toServer(serverID)
+			}
+		}
+	}
+	return ids
+}
+
+// IsPrepared reports whether a workload's failover target has all of the workload's images.
+func (st *State) IsPrepared(m *catalogv1.Machine) bool {
+	return !slices.ContainsFunc(st.ImagesToRun(m), func(id string) bool {
+		return !slices.Contains(m.GetFailoverTarget().GetReadyImageIds(), id)
+	})
 }
 
 func backupJobLinks(j *argonv1.BackupJob) []string {

@@ -35,6 +35,7 @@ var migrations = [...]migration{
 	{KindTask, useStandardMethods},
 	{}, // PatchedBackupsSchema converts nothing.
 	{}, // Nor does EncryptionSchema.
+	{}, // Nor does FailoverSchema.
 }
 
 // PatchedBackupsSchema is the first version whose binaries all read backups with patches.
@@ -42,6 +43,9 @@ const PatchedBackupsSchema = 5
 
 // EncryptionSchema is the first version whose binaries all unlock disks, and keep volumes on encrypted ones.
 const EncryptionSchema = 6
+
+// FailoverSchema is the first version whose binaries all act as failover targets.
+const FailoverSchema = 7
 
 // useStandardMethods lets the leader follow the tasks that former RPCs have started.
 func useStandardMethods(r Record) {

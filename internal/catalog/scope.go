@@ -62,6 +62,10 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 			c.machine(m)
 		}
 	}
+	c.links[toFailoverTarget(serverID)] = struct{}{}
+	for m := range st.MachinesFailingOverTo(serverID) {
+		c.machineImages(m)
+	}
 	for v := range st.VolumesOn(serverID) {
 		c.volume(v.GetMeta().GetId())
 	}
@@ -114,12 +118,20 @@ func (c serverScope) image(id string) {
 	}
 }
 
+// machineImages adds a machine and its images to the records that the server receives.
+func (c serverScope) machineImages(m *catalogv1.Machine) {
+	c.add(KindMachine, m.GetMeta().GetId())
+	c.followed[Ref{KindMachine, m.GetMeta().GetId()}] = struct{}{}
+	for _, id := range c.st.ImagesToRun(m) {
+		c.image(id)
+	}
+}
+
 // machine adds a machine, its disks and its checkpoints to the records that the server receives.
 // The machine is on that server or is moving to it.
 func (c serverScope) machine(m *catalogv1.Machine) {
 	id := m.GetMeta().GetId()
-	c.add(KindMachine, id)
-	c.followed[Ref{KindMachine, id}] = struct{}{}
+	c.machineImages(m)
 	c.links[toMachine(id)] = struct{}{}
 	a := m.GetAssignment()
 	c.addLeases(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetLastServerId())
@@ -131,9 +143,6 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	}
 	for _, volumeID := range m.GetSpec().GetVolumeIds() {
 		c.volume(volumeID)
-	}
-	for _, imageID := range c.st.ImagesToRun(m) {
-		c.image(imageID)
 	}
 	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
 		c.links[anyApp] = struct{}{}
@@ -352,7 +361,7 @@ func sameReferences(was, is proto.Message) bool {
 	case *catalogv1.Machine:
 		was, ok := was.(*catalogv1.Machine)
 		return ok && proto.Equal(was.GetAssignment(), is.GetAssignment()) && proto.Equal(was.GetRun(), is.GetRun()) &&
-			proto.Equal(was.GetSpec(), is.GetSpec())
+			proto.Equal(was.GetSpec(), is.GetSpec()) && nextImage(was) == nextImage(is)
 	case *catalogv1.Volume:
 		was, ok := was.(*catalogv1.Volume)
 		a, b := was.GetAttachment(), is.GetAttachment()

@@ -226,7 +226,7 @@ func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, granted int64
 	if err != nil {
 		return fmt.Errorf("catalog: encode lease: %w", err)
 	}
-	key := leasePrefix + l.GetServerId()
+	key := LeaseKey(l.GetServerId())
 	var guards []clientv3.Cmp
 	if granted > 0 {
 		guards = append(guards, clientv3.Compare(clientv3.ModRevision(key), "<", granted+1))
@@ -241,9 +241,12 @@ func (s *Store) PutLease(ctx context.Context, id clientv3.LeaseID, granted int64
 	return nil
 }
 
+// LeaseKey returns the etcd key of a server's lease record.
+func LeaseKey(serverID string) string { return leasePrefix + serverID }
+
 // LeaseID returns the etcd lease that a server's lease record is attached to, or clientv3.NoLease.
 func (s *Store) LeaseID(ctx context.Context, serverID string, opts ...clientv3.OpOption) (clientv3.LeaseID, error) {
-	res, err := s.etcd.Get(ctx, leasePrefix+serverID, opts...)
+	res, err := s.etcd.Get(ctx, LeaseKey(serverID), opts...)
 	if err != nil {
 		return clientv3.NoLease, fmt.Errorf("catalog: read lease of server %s: %w", serverID, err)
 	}

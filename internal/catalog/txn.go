@@ -152,7 +152,7 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 // lease resumes them without writing their records. The server's record is compared because it can
 // exempt the workloads from fencing.
 func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
-	lease := leasePrefix + serverID
+	lease := LeaseKey(serverID)
 	if x.covers(lease) {
 		return x
 	}

@@ -202,9 +202,12 @@ func (m *Member) buildComponents() {
 	}
 	m.Issuer = &certs.Issuer{Session: m.activeSession, Now: o.Now, Log: o.Log}
 	m.Lease = &lease.Holder{
-		Session: m.activeSession, RunID: catalog.NewID(), Now: o.Now, Boottime: o.Boottime, Log: o.Log,
+		Session: m.activeSession, Member: &m.catalogEtcd, RunID: catalog.NewID(), Now: o.Now, Boottime: o.Boottime, Log: o.Log,
 	}
-	m.Election = &lease.Election{Session: m.activeSession, Lease: m.Lease, Term: m.catalogEtcd.Term, Log: o.Log}
+	m.Election = &lease.Election{
+		Session: m.activeSession, Lease: m.Lease, Term: m.catalogEtcd.Term, Log: o.Log,
+		Expirer: &lease.Expirer{Member: &m.catalogEtcd, Lease: m.Lease, Log: o.Log},
+	}
 	m.Maintenance = &maintenance.Runner{
 		Session: m.activeSession, Catalog: &m.catalogEtcd, Apps: &m.appEtcd,
 		CatalogQuota: o.CatalogQuota, DiskFull: o.DiskFull, Boottime: o.Boottime, Log: o.Log,

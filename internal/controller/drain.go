@@ -49,6 +49,9 @@ func (p *Planner) beginMove(m *catalogv1.Machine) {
 	p.wait() // replan this machine until the move has started
 	from := m.GetAssignment().GetServerId()
 	server := p.st.Servers.Get(from)
+	if p.awaitsTarget(m) {
+		return
+	}
 	if p.moving(from) >= record.Parallel(server.GetDrain()) || record.Running(m) && workload.PendingCheckpoint(p.st, m) != nil {
 		return
 	}

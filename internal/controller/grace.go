@@ -36,6 +36,8 @@ type signals struct {
 	late []string
 	// answering holds the late servers that respond on their API port.
 	answering map[string]bool
+	// failedLeader is the server that was the etcd leader of a working cluster until just now. It is not late from an outage.
+	failedLeader string
 }
 
 // absence describes a server that has no lease.

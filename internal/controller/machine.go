@@ -60,7 +60,9 @@ func (p *Planner) machine(m *catalogv1.Machine) {
 			p.beginMove(m)
 		}
 	case workload.Stay:
-		p.relocate(m)
+		if !p.retarget(m) {
+			p.relocate(m)
+		}
 	}
 }
 
@@ -102,7 +104,7 @@ func (p *Planner) unplace(m *catalogv1.Machine) {
 	}
 	p.endMigration(next, "machine was stopped")
 	workload.Unassign(next.Assignment)
-	next.Assignment.FormerServerId = ""
+	next.Assignment.FormerServerId, next.FailoverTarget = "", nil
 	state, what := argonv1.MachineState_MACHINE_STATE_STOPPED, "is stopped"
 	if record.ToSuspend(m) {
 		state, what = argonv1.MachineState_MACHINE_STATE_SUSPENDED, "is suspended"
@@ -165,7 +167,9 @@ func (p *Planner) place(m *catalogv1.Machine) {
 	next.Assignment.FormerServerId = workload.PromisedServer(p.st, m)
 	workload.Assign(next.Assignment, serverID)
 	next.Assignment.Devices = placement.AllocateDevices(p.st, next, p.st.Servers.Get(serverID))
-	next.Run.StartOn = ""
+	if next.Run.StartOn = ""; next.GetFailoverTarget().GetServerId() == serverID {
+		next.FailoverTarget = nil
+	}
 	if record.Restarting(m.GetAssignment()) {
 		next.Run.ForceStop = false
 		prefix = "restarted"

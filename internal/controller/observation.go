@@ -86,7 +86,9 @@ func (o Observation) observe(st *catalog.State, now time.Time, sig signals) Obse
 	next.grace = o.nextGrace(next, st, now, sig)
 	for id, a := range next.absent {
 		_, wasLost := o.Lost[id]
-		if !settled || isRecent(next.servers[id], st, now) || next.grace.covers(a, sig.answering[id] && !wasLost, GracePeriod(st), now) {
+		answering := sig.answering[id] && !wasLost
+		mayReturn := !settled || isRecent(next.servers[id], st, now) || next.grace.covers(a, answering, GracePeriod(st), now)
+		if mayReturn && (id != sig.failedLeader || answering) {
 			continue
 		}
 		next.Lost[id] = now

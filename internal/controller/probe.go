@@ -29,6 +29,8 @@ type Liveness struct {
 	// Late returns the IDs of the servers whose leases have less than the given time left. ok is
 	// false if this server cannot know that, in which case it probes no servers.
 	Late func(ctx context.Context, left time.Duration) (serverIDs []string, ok bool)
+	// Predecessor returns the server that has failed as the etcd leader of a working cluster, if any, and the time since then.
+	Predecessor func() (serverID string, ago time.Duration)
 	// Probe returns nil if the server's daemon responds on its API port.
 	Probe func(context.Context, *argonv1.Server) error
 }
@@ -37,6 +39,12 @@ type Liveness struct {
 func (o *Observer) signals(st *catalog.State, now time.Time) (sig signals) {
 	if o.liveness.Held != nil {
 		sig.leasedSince = now.Add(-o.liveness.Held())
+	}
+	if o.liveness.Predecessor != nil {
+		// The exemption lasts until the other grace periods have ended, and no longer, because another outage may follow.
+		if id, ago := o.liveness.Predecessor(); ago < leaseTime(st)+2*GracePeriod(st) {
+			sig.failedLeader = id
+		}
 	}
 	sig.late, sig.answering = o.probes.results(leaseTime(st))
 	return sig

@@ -115,6 +115,9 @@ func (t todo) server(st *catalog.State, id string) {
 	for c := range st.CheckpointsOn(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
+	for m := range st.MachinesFailingOverTo(id) {
+		t.add(catalog.KindMachine, m.GetMeta().GetId())
+	}
 	for m := range st.InstancesBoundTo(id) {
 		t.machine(st, m.GetMeta().GetId())
 	}
@@ -151,6 +154,11 @@ func (t todo) volume(st *catalog.State, id string) {
 	t.add(catalog.KindVolume, id)
 	if parent := v.GetBase().GetVolumeId(); parent != "" {
 		t.add(catalog.KindVolume, parent)
+	}
+	for m := range st.MachinesOf(id) {
+		if m.GetFailoverTarget() != nil { // The target follows the replicas.
+			t.add(catalog.KindMachine, m.GetMeta().GetId())
+		}
 	}
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())

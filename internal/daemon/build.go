@@ -143,6 +143,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	})
 	m.observer = controller.NewObserver(m.view, time.Now).With(controller.Liveness{
 		Held: s.member.Lease.Held, Late: s.member.LateServers, Probe: s.member.Probe,
+		Predecessor: s.member.Election.Expirer.Predecessor,
 	})
 	m.events = catalog.NewEventQueue(id, m.store.Events, s.Log)
 	m.closed = publish.NewClosed(func() string { return cmp.Or(m.view.State().Servers.Get(id).GetMeta().GetName(), id) }, m.events)

@@ -53,7 +53,7 @@ func (s *server) newContainers(m *components) (hypervisor.Hypervisor, *container
 			return s.openHostNetwork(m.view.State().Machines.Get(machine.MachineOf(guestID)), pid)
 		},
 		Image: func(ctx context.Context, id string) (rootfs.Tree, error) {
-			return m.appImages.Unpacked(ctx, m.images, id)
+			return m.appImages.Unpacked(ctx, m.images, id, nil)
 		},
 		Serve: func(ctx context.Context, guestID string) (containerdriver.Service, error) {
 			return m.apps.ServeInstance(ctx, s.paths.machine(guestID), machine.MachineOf(guestID))

@@ -29,12 +29,6 @@ type unsupported string
 func (u unsupported) Error() string      { return string(u) }
 func (unsupported) Is(target error) bool { return target == ErrUnsupported }
 
-// ImagePreparer is a Hypervisor that can unpack a container image before a guest needs it.
-type ImagePreparer interface {
-	// PrepareImage unpacks an image that is stored on this server, unless it is already unpacked.
-	PrepareImage(ctx context.Context, imageID string) error
-}
-
 // As returns a Hypervisor or Guest as the optional interface T. It returns ErrUnsupported if the
 // value does not implement T.
 func As[T any](of any) (T, error) {

@@ -41,13 +41,9 @@ func CheckLosses(subject Object, req removalRequest, losses []string) error {
 		return nil
 	}
 	losses = slices.Compact(slices.Sorted(slices.Values(losses)))
-	named := losses
-	if more := len(losses) - lossesInMessage; more > 0 {
-		named = append(losses[:lossesInMessage:lossesInMessage], fmt.Sprintf("%d more", more))
-	}
 	return NewError(&argonv1.ErrorDetail{Reason: ReasonWouldLoseData, Kind: subject.Kind, Name: subject.Name, Losses: losses},
 		fmt.Errorf("removing %s would also destroy %s, and the request does not confirm that data loss",
-			subject, english.WordSeries(named, "and")))
+			subject, english.WordSeries(Abbreviate(losses, lossesInMessage), "and")))
 }
 
 // IsDeleting reports whether a record remains only for its cleanup. r may be nil.
@@ -61,4 +57,12 @@ func IsDeleting(r schema.Object) bool {
 		return r.GetRemoving()
 	}
 	return r != nil && r.GetMeta().GetDeleting()
+}
+
+// Abbreviate returns the first items, followed by the number of the others, such as "3 more". It does not modify items.
+func Abbreviate(items []string, shown int) []string {
+	if len(items) <= shown {
+		return items
+	}
+	return append(items[:shown:shown], fmt.Sprintf("%d more", len(items)-shown))
 }

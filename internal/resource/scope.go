@@ -72,10 +72,8 @@ func (s Scope) hasImage(i *catalogv1.Image) bool {
 	if !s.Confined() || slices.ContainsFunc(i.GetCopies(), func(c *argonv1.ImageCopy) bool { return c.GetServerId() == s.ConfinedTo }) {
 		return true
 	}
-	machines := slices.AppendSeq(slices.Collect(s.State.MachinesOn(s.ConfinedTo)), s.State.MachinesLastOn(s.ConfinedTo))
-	return i != nil && slices.ContainsFunc(machines, func(m *catalogv1.Machine) bool {
-		return slices.Contains(s.State.ImagesToRun(m), i.GetMeta().GetId())
-	})
+	_, needed := s.State.ImagesNeededOn(s.ConfinedTo)[i.GetMeta().GetId()]
+	return needed
 }
 
 // ObjectRef identifies a record by its name or by its ID.

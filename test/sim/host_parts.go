@@ -96,6 +96,8 @@ func (noImages) Suspect(string) bool { return false }
 
 func (noImages) Repair(context.Context, *catalogv1.Image, []*argonv1.Server) error { return nil }
 
+func (noImages) Unpack(context.Context, string, func(int64)) error { return nil }
+
 func (noImages) RemoveTree(context.Context, string) error { return nil }
 
 func (noImages) Fetch(context.Context, *catalogv1.Image, []*argonv1.Server, func(int64, int64)) error {

@@ -67,6 +67,7 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 	v := &voter{member: member, view: catalog.NewView(member.Store(), w.opts.Log)}
 	v.observer = controller.NewObserver(v.view, w.Now).With(controller.Liveness{
 		Held: member.Lease.Held, Late: member.LateServers, Probe: w.probe(member),
+		Predecessor: member.Election.Expirer.Predecessor,
 	})
 	return v, v.run(w, address)
 }

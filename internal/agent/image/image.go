@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"strings"
 
@@ -39,10 +38,12 @@ const (
 	// removeTree deletes the unpacked files of an image that this server only stores.
 	removeTree
 	repair
+	// unpack prepares a container image for a workload.
+	unpack
 )
 
 func (s imageStep) String() string {
-	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete", "remove tree", "repair"}[s]
+	return [...]string{"leave", "fetch", "fetch to run", "confirm", "recheck", "keep", "delete", "remove tree", "repair", "unpack"}[s]
 }
 
 // imageUse describes why this server needs an image.
@@ -51,7 +52,7 @@ type imageUse struct {
 	// for this reason is listed in the image's record.
 	read bool
 	// The run field is set if an app instance on this server uses the image. It is also set if such
-	// an instance last ran here and may start here again. A copy that is needed only for this
+	// an instance last ran here, or would fail over to this server. A copy that is needed only for this
 	// reason is not listed in the image's record. An app may run on every server, and thousands of
 	// servers cannot all write to one record.
 	run bool
@@ -90,20 +91,6 @@ func nextForImage(image *catalogv1.Image, serverID string, here, hasSource bool,
 	return noImageStep
 }
 
-// imagesToRun returns the IDs of the images used by the workloads that run on the server or
-// that last ran there.
-func imagesToRun(st *catalog.State, serverID string) map[string]bool {
-	ids := map[string]bool{}
-	for _, machines := range []iter.Seq[*catalogv1.Machine]{st.MachinesOn(serverID), st.MachinesLastOn(serverID)} {
-		for m := range machines {
-			for _, id := range st.ImagesToRun(m) {
-				ids[id] = true
-			}
-		}
-	}
-	return ids
-}
-
 // copyOn returns a server's copy of an image, or nil if it has none.
 func copyOn(image *catalogv1.Image, serverID string) *argonv1.ImageCopy {
 	for _, c := range image.GetCopies() {
@@ -117,7 +104,7 @@ func copyOn(image *catalogv1.Image, serverID string) *argonv1.ImageCopy {
 // Plan adds the next job for each image that this server has or needs.
 func (p *Pass) Plan() {
 	rc := p.rc
-	toRun := imagesToRun(p.plan.State, rc.ServerID)
+	toRun := p.plan.State.ImagesNeededOn(rc.ServerID)
 	ids := maps.Clone(toRun)
 	for i := range p.plan.State.ImagesOn(rc.ServerID) {
 		ids[i.GetMeta().GetId()] = true
@@ -126,11 +113,19 @@ func (p *Pass) Plan() {
 		ids[id] = true
 	}
 	for id := range ids {
-		_ = p.plan.Object(catalog.KindImage, id, func() { p.planImage(id, toRun[id]) })
+		now, needed := toRun[id]
+		_ = p.plan.Object(catalog.KindImage, id, func() { p.planImage(id, needed, now) })
+	}
+	p.planAdvanceJobs()
+	for m := range p.plan.State.MachinesFailingOverTo(rc.ServerID) {
+		p.planTargetReport(m)
 	}
 }
 
-func (p *Pass) planImage(id string, toRun bool) {
+func jobKey(imageID string) string { return "image/" + imageID }
+
+// planImage plans the next job for an image. toRun and now are as in the result of State.ImagesNeededOn.
+func (p *Pass) planImage(id string, toRun, now bool) {
 	rc := p.rc
 	image := p.plan.State.Images.Get(id)
 	from := p.imageSources(image)
@@ -143,6 +138,9 @@ func (p *Pass) planImage(id string, toRun bool) {
 	if step == noImageStep && image != nil && rc.images[id] && rc.storage.Suspect(id) && !p.plan.Now.Before(rc.nextRepair[id]) {
 		step = repair
 	}
+	if step == noImageStep && toRun && rc.images[id] && hasTree(image) && !rc.unpacked[id] {
+		step = unpack
+	}
 	j := reconcile.Job{Step: step.String()}
 	switch step {
 	case noImageStep:
@@ -151,6 +149,8 @@ func (p *Pass) planImage(id string, toRun bool) {
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetch(ctx, image, from) }
 	case fetchToRun:
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
+	case unpack:
+		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.unpack(ctx, id) }
 	case confirm:
 		j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
 	case recheck:
@@ -164,7 +164,11 @@ func (p *Pass) planImage(id string, toRun bool) {
 	case deleteImage:
 		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 	}
-	p.plan.Add("image/"+id, j)
+	if !now && (step == fetchToRun || step == unpack) {
+		p.advance[jobKey(id)] = j
+		return
+	}
+	p.plan.Add(jobKey(id), j)
 }
 
 // repair verifies and repairs the local copy of an image, and reports the first of consecutive failures.
@@ -220,7 +224,9 @@ func (rc *Reconciler) fetch(ctx context.Context, image *catalogv1.Image, from []
 }
 
 func (rc *Reconciler) fetchToRun(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error {
-	if err := rc.storage.Fetch(ctx, image, from, func(int64, int64) {}); err != nil {
+	report, end := rc.trackProgress(image.GetMeta().GetId())
+	defer end()
+	if err := rc.storage.Fetch(ctx, image, from, func(copied, _ int64) { report(copied) }); err != nil {
 		return fmt.Errorf("fetch image: %w", err)
 	}
 	rc.mu.Lock()
@@ -287,6 +293,9 @@ func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
 
 func (rc *Reconciler) deleteImage(ctx context.Context, id string) error {
 	err := rc.storage.Remove(ctx, id)
+	rc.mu.Lock()
+	delete(rc.unpacked, id)
+	rc.mu.Unlock()
 	if err != nil {
 		err = fmt.Errorf("delete image: %w", err)
 		// A partly deleted image must be fetched again before its next use.

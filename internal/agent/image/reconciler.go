@@ -29,6 +29,8 @@ type Storage interface {
 	Repair(ctx context.Context, image *catalogv1.Image, from []*argonv1.Server) error
 	// Remove deletes an image. It returns nil if the image does not exist.
 	Remove(ctx context.Context, imageID string) error
+	// Unpack unpacks a local container image, unless it is unpacked. It calls progress frequently, with the bytes unpacked.
+	Unpack(ctx context.Context, imageID string, progress func(int64)) error
 	// RemoveTree deletes the unpacked files of a container image, if there are any.
 	RemoveTree(ctx context.Context, imageID string) error
 }
@@ -41,7 +43,11 @@ type Reconciler struct {
 	mu sync.Mutex
 	// images holds the IDs of the images that are completely stored on this server.
 	images map[string]bool
-	idle   idleTrees
+	// unpacked holds the IDs of the local container images that are known to be unpacked.
+	unpacked map[string]bool
+	// progress holds the bytes that each running fetch or unpack has processed, as of its latest report.
+	progress map[string]int64
+	idle     idleTrees
 	// recorded holds the IDs of the local images whose records this Reconciler has seen.
 	recorded map[string]bool
 	// nextRepair holds the time of the next attempt for each image whose last repair has failed.
@@ -52,7 +58,7 @@ type Reconciler struct {
 func New(env reconcile.Env, storage Storage) *Reconciler {
 	return &Reconciler{
 		Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}, recorded: map[string]bool{},
-		nextRepair: map[string]time.Time{},
+		nextRepair: map[string]time.Time{}, unpacked: map[string]bool{}, progress: map[string]int64{},
 	}
 }
 
@@ -65,6 +71,7 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	clear(rc.images)
+	clear(rc.unpacked)
 	for _, id := range ids {
 		rc.images[id] = true
 	}
@@ -76,12 +83,14 @@ func (rc *Reconciler) Scan(ctx context.Context) error {
 type Pass struct {
 	rc   *Reconciler
 	plan *reconcile.Plan
+	// advance holds the jobs that prepare images in advance, by key.
+	advance map[string]reconcile.Job
 }
 
 // BeginPass locks the Reconciler until End. See package agent for the lock order.
 func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 	rc.mu.Lock()
-	return &Pass{rc: rc, plan: plan}
+	return &Pass{rc: rc, plan: plan, advance: map[string]reconcile.Job{}}
 }
 
 // End unlocks the Reconciler.
@@ -89,7 +98,7 @@ func (p *Pass) End() { p.rc.mu.Unlock() }
 
 // Has reports whether an image is completely stored on this server, and can be used now.
 func (p *Pass) Has(imageID string) bool {
-	job := p.plan.Running("image/" + imageID)
+	job := p.plan.Running(jobKey(imageID))
 	deleting := job != nil && (job.Step == removeTree.String() || job.Step == deleteImage.String())
 	return p.rc.images[imageID] && !deleting
 }

@@ -67,7 +67,7 @@ func (p Apps) Disk(ctx context.Context, format image.Format, archive string, dis
 				return err
 			}
 		}
-		tree, err := unpackImage(ctx, archive, filepath.Join(dir, "image"), p.spool, p.settings())
+		tree, err := p.unpackImage(ctx, archive, filepath.Join(dir, "image"), nil)
 		if err != nil {
 			return err
 		}
@@ -117,8 +117,8 @@ func (p Apps) path(imageID string) string { return filepath.Join(p.dir, imageID)
 
 // Unpacked returns the root file system of a local image, and unpacks the image on first use. If id
 // is empty, it returns an empty directory tree. The empty tree is for containers that have no image
-// and instead run a mounted copy of Argon's own binary.
-func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (rootfs.Tree, error) {
+// and instead run a mounted copy of Argon's own binary. progress is as for rootfs.Unpack.
+func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string, progress func(int64)) (rootfs.Tree, error) {
 	dir := p.path(id)
 	if t, err := rootfs.Open(dir); err == nil {
 		return t, nil
@@ -134,7 +134,7 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string) (roo
 	if err != nil {
 		return rootfs.Tree{}, err
 	}
-	return unpackImage(ctx, archive, dir, p.spool, p.settings())
+	return p.unpackImage(ctx, archive, dir, progress)
 }
 
 // Pack implements image.Apps.

@@ -43,16 +43,16 @@ func (l unpackLimit) explain(err error) error {
 }
 
 // unpackImage unpacks an image archive to dir within the limit.
-func unpackImage(ctx context.Context, archive, dir, spool string, settings *argonv1.Settings) (rootfs.Tree, error) {
-	limit, err := newUnpackLimit(settings, filepath.Dir(dir))
+func (p Apps) unpackImage(ctx context.Context, archive, dir string, progress func(int64)) (rootfs.Tree, error) {
+	limit, err := newUnpackLimit(p.settings(), filepath.Dir(dir))
 	if err != nil {
 		return rootfs.Tree{}, err
 	}
-	img, err := rootfs.Load(archive, rootfs.LoadOptions{Spool: spool, MaxSpoolBytes: limit.bytes})
+	img, err := rootfs.Load(archive, rootfs.LoadOptions{Spool: p.spool, MaxSpoolBytes: limit.bytes})
 	if err != nil {
 		return rootfs.Tree{}, limit.explain(err)
 	}
 	defer img.Close()
-	tree, err := rootfs.Unpack(ctx, img, dir, limit.bytes)
+	tree, err := rootfs.Unpack(ctx, img, dir, limit.bytes, progress)
 	return tree, limit.explain(err)
 }

@@ -55,6 +55,12 @@ func (c Store) Repair(ctx context.Context, i *catalogv1.Image, from []*argonv1.S
 	return nil
 }
 
+// Unpack implements agent/image.Storage.
+func (c Store) Unpack(ctx context.Context, imageID string, progress func(int64)) error {
+	_, err := c.Apps.Unpacked(ctx, c.Images, imageID, progress)
+	return err
+}
+
 // RemoveTree implements agent/image.Storage.
 func (c Store) RemoveTree(_ context.Context, imageID string) error {
 	return rootfs.Remove(c.Apps.path(imageID))

@@ -76,8 +76,9 @@ type VolumeStates interface {
 	AttachedForMachine(volumeID string) bool
 }
 
-// ImageStates is used during a reconcile pass to find out which images this server stores.
+// ImageStates is used during a reconcile pass to find out which images this server can start from.
 type ImageStates interface {
-	// Has reports whether an image is completely stored on this server.
-	Has(imageID string) bool
+	// Preparation describes what a workload that needs an image is waiting for, or is empty if the image is ready. err is set
+	// if the image has failed to unpack.
+	Preparation(imageID string) (waitReason string, err error)
 }

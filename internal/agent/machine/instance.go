@@ -1,12 +1,7 @@
 package machine
 
 import (
-	"context"
-	"errors"
-	"fmt"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -31,38 +26,17 @@ func healthOf(st *catalog.State, m *catalogv1.Machine) *hypervisor.Health {
 	}
 }
 
-// planNextImage unpacks the image that an instance is about to be updated to, once the image
-// reconciler has fetched it.
-func (p *Pass) planNextImage(m *catalogv1.Machine, local *machine) {
-	rc, image := p.rc, m.GetInstanceOf().GetNextImageId()
-	if local.prepared.GetImageId() != image {
-		local.prepared = nil
+// preparedImage returns the result of unpacking the image to which an instance is about to be updated, or nil if there is none.
+func (p *Pass) preparedImage(m *catalogv1.Machine) *catalogv1.PreparedImage {
+	id := m.GetInstanceOf().GetNextImageId()
+	if id == "" {
+		return nil
 	}
-	done := local.prepared != nil && local.prepared.GetError() == ""
-	if image == "" || done || !reconcile.AssignedTo(m, rc.ServerID) || !p.images.Has(image) {
-		return
-	}
-	p.plan.Add("unpack/"+m.GetMeta().GetId(),
-		reconcile.Job{Step: "unpack " + image, Cancelable: true, Urgent: true, Run: func(ctx context.Context) error {
-			return rc.prepareImage(ctx, local, image)
-		}})
-}
-
-func (rc *Reconciler) prepareImage(ctx context.Context, local *machine, imageID string) error {
-	preparer, err := hypervisor.As[hypervisor.ImagePreparer](rc.drivers.For(hypervisor.KindContainer))
-	if err == nil {
-		err = preparer.PrepareImage(ctx, imageID)
-	}
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	result := &catalogv1.PreparedImage{ImageId: imageID}
-	if err != nil && !errors.Is(err, hypervisor.ErrUnsupported) {
-		result.Error = fieldlimit.Truncate(err.Error())
-	}
-	rc.table.update(func() { local.prepared = result })
-	if result.GetError() != "" {
-		return fmt.Errorf("prepare image %s: %w", imageID, err)
+	switch waitReason, err := p.images.Preparation(id); {
+	case err != nil:
+		return &catalogv1.PreparedImage{ImageId: id, Error: fieldlimit.Truncate(err.Error())}
+	case waitReason == "":
+		return &catalogv1.PreparedImage{ImageId: id}
 	}
 	return nil
 }

@@ -99,9 +99,8 @@ func (p *Pass) planMachine(id string, m *catalogv1.Machine, local *machine) {
 		p.plan.ResetBackoff(key)
 	}
 	seen := p.observeMachine(key, m, local)
-	p.planNextImage(m, local)
 	o, ok := observe(m, rc.ServerID, seen, p.plan.Allowed)
-	o.prepared, o.lastFailure, o.crashes = local.prepared, local.crash, local.recentCrashes(p.plan.Now)
+	o.prepared, o.lastFailure, o.crashes = p.preparedImage(m), local.crash, local.recentCrashes(p.plan.Now)
 	if ok {
 		p.planReport(m, explainShutdown(o, p.plan.State.Cluster, m))
 	}
@@ -207,8 +206,11 @@ func (p *Pass) observeMachine(key string, m *catalogv1.Machine, local *machine) 
 		seen.disks = disksSeen{waitReason: "its volumes are moving to another server"} // The detach is intentional.
 	}
 	seen.disks.pluggable = len(local.guests) > 0 && p.hasPluggableDisk(m)
-	if why := p.missingPrerequisite(m); why != "" && len(local.guests) == 0 {
+	if why, err := p.missingPrerequisite(m); why != "" && len(local.guests) == 0 {
 		seen.disks.ready, seen.disks.waitReason = false, cmp.Or(seen.disks.waitReason, why)
+		if err != nil {
+			seen.failure = err.Error()
+		}
 	}
 	seen.orderBlocker = p.startOrderBlocker(m, local)
 	switch {
@@ -233,21 +235,21 @@ func (p *Pass) observeMachine(key string, m *catalogv1.Machine, local *machine) 
 }
 
 // missingPrerequisite describes what this server still needs before it can run a machine. It
-// returns "" if nothing is missing.
-func (p *Pass) missingPrerequisite(m *catalogv1.Machine) string {
+// returns "" if nothing is missing. The error is set if an image has failed to unpack.
+func (p *Pass) missingPrerequisite(m *catalogv1.Machine) (string, error) {
 	for _, id := range p.plan.State.ImagesToRun(m) {
-		if !p.images.Has(id) {
-			return fmt.Sprintf("image %s is being copied to the server", cmp.Or(p.plan.State.Images.Get(id).GetMeta().GetName(), id))
+		if why, err := p.images.Preparation(id); why != "" {
+			return why, err
 		}
 	}
 	if record.IsContainer(m) {
-		return ""
+		return "", nil
 	}
 	_, failure := p.plan.Failure("probe")
 	if _, err := p.rc.probedLocked(failure); errors.Is(err, errNotProbed) {
-		return err.Error()
+		return err.Error(), nil
 	}
-	return ""
+	return "", nil
 }
 
 // differs reports whether writing an observation would change the machine's record.

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
@@ -54,8 +53,6 @@ type machine struct {
 	epoch uint64
 	// assignedAt is when that assignment was first seen.
 	assignedAt time.Time
-	// prepared is the result of unpacking the instance's next image, or nil if there is none yet.
-	prepared *catalogv1.PreparedImage
 	// lastStart is the time of the last attempt to start a guest.
 	lastStart time.Time
 	orderWait orderWait

@@ -137,7 +137,7 @@ func busybox(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer img.Close()
-	tree, err := rootfs.Unpack(t.Context(), img, filepath.Join(t.TempDir(), "image"), 1<<30)
+	tree, err := rootfs.Unpack(t.Context(), img, filepath.Join(t.TempDir(), "image"), 1<<30, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -86,12 +86,6 @@ func (h *Hypervisor) Capabilities() hypervisor.Capabilities {
 	}
 }
 
-// PrepareImage implements hypervisor.ImagePreparer.
-func (h *Hypervisor) PrepareImage(ctx context.Context, imageID string) error {
-	_, err := h.opts.Image(ctx, imageID)
-	return err
-}
-
 // Start implements hypervisor.Hypervisor.
 func (h *Hypervisor) Start(ctx context.Context, s hypervisor.Spec) (_ hypervisor.Guest, err error) {
 	if err := h.Capabilities().Check(s); err != nil {

@@ -234,7 +234,12 @@ func progressLine(app *argonv1.App) string {
 		line += fmt.Sprintf(", %d to be replaced", old)
 	}
 	if p := appplan.Blocker(app.GetStatus()); p != "" {
-		line += " (" + p + ")"
+		return line + " (" + p + ")"
+	}
+	for _, m := range app.GetStatus().GetInstances() {
+		if s := m.GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_STARTING && s.GetReason() != "" {
+			return line + " (" + describeInstance(m) + ")"
+		}
 	}
 	return line
 }

@@ -78,7 +78,12 @@ func (c checker) record(is named) (named, error) {
 	case *argonv1.Server:
 		return apply(catalog.KindServer, c.st.Servers.Get(id), is, c.server)
 	case *catalogv1.Machine:
-		return apply(catalog.KindMachine, c.st.Machines.Get(id), is, c.machine)
+		was := c.st.Machines.Get(id)
+		if was != nil && proto.Equal(is.GetSpec(), c.st.Visible(c.caller, was).(*catalogv1.Machine).GetSpec()) {
+			is = proto.CloneOf(is) // A failover target has read the machine without its private fields.
+			is.Spec = was.GetSpec()
+		}
+		return apply(catalog.KindMachine, was, is, c.machine)
 	case *catalogv1.Volume:
 		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
 	case *catalogv1.Checkpoint:

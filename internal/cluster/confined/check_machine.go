@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -41,7 +42,18 @@ func (c checker) machine(was, is, next *catalogv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
 		return denied("remove a part of the record (the machine's spec, run state, assignment or status)")
 	}
-	if !c.runs(was) && was.GetAssignment().GetMigration().GetToServerId() != c.caller {
+	isTarget := was.GetFailoverTarget().GetServerId() == c.caller && is.GetFailoverTarget().GetServerId() == c.caller
+	if isTarget {
+		next.FailoverTarget = is.GetFailoverTarget()
+		if err := checkReport(is.GetFailoverTarget(), maxPart); err != nil {
+			return err
+		}
+	}
+	switch {
+	case catalog.AssignedTo(was, c.caller):
+	case isTarget:
+		return nil
+	default:
 		return denied("change a machine that is assigned elsewhere")
 	}
 	if err := c.migration(was, is, next); err != nil || !c.runs(was) || !c.runs(next) {

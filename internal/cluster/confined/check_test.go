@@ -278,6 +278,33 @@ func TestUpdateKeepsImageSource(t *testing.T) {
 	}
 }
 
+func TestFailoverTargetReportsOnlyItsImages(t *testing.T) {
+	st := fixture()
+	other := st.Machines.Get("m-other")
+	other.Spec.Container = &argonv1.Container{Environment: []string{"PASSWORD=secret"}}
+	report := func(m *catalogv1.Machine) {
+		m.FailoverTarget = &catalogv1.FailoverTarget{ServerId: "me", ReadyImageIds: []string{"base"}}
+	}
+	if _, err := checkUpdate(st, "me", []named{edit(&st.Machines, "m-other", report)}); err == nil {
+		t.Error("a server has made itself a target")
+	}
+	other.FailoverTarget = &catalogv1.FailoverTarget{ServerId: "me"}
+	changed, err := checkUpdate(st, "me", []named{edit(&st.Machines, "m-other", report)})
+	if err != nil || !proto.Equal(changed[0].(*catalogv1.Machine).GetSpec(), other.GetSpec()) {
+		t.Errorf("the report gave %v, %v; want the unchanged spec", changed, err)
+	}
+	for name, change := range map[string]func(*catalogv1.Machine){
+		"status":     func(m *catalogv1.Machine) { m.Status.Reason = "x" },
+		"assignment": func(m *catalogv1.Machine) { m.Assignment.ServerId = "me" },
+		"spec":       func(m *catalogv1.Machine) { m.Spec.Container.Environment = []string{"A=b"} },
+		"target":     func(m *catalogv1.Machine) { m.FailoverTarget.ServerId = "other" },
+	} {
+		if _, err := checkUpdate(st, "me", []named{edit(&st.Machines, "m-other", change)}); err == nil {
+			t.Errorf("the target has changed the %s", name)
+		}
+	}
+}
+
 func TestMachineTakesOverConfinedMaintenance(t *testing.T) {
 	for _, confined := range []bool{true, false} {
 		st := fixture()

@@ -15,6 +15,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
@@ -97,6 +98,8 @@ type Server struct {
 	// uses them.
 	Local  *catalog.Store
 	Leases etcdserverpb.LeaseServer
+	// KV is the in-process client on which Local is built.
+	KV clientv3.KV
 	// stopping cancels the clients' streams.
 	stopping context.CancelFunc
 	// failed is closed if etcd stops without being asked to. That happens when the member is
@@ -162,7 +165,8 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	}
 	s := &Server{Embedded: e, peers: peers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	if isCatalog {
-		s.Local, s.Leases = catalog.NewStore(localClient(streams, e.Server, txnChain)), v3rpc.NewQuotaLeaseServer(e.Server)
+		local := localClient(streams, e.Server, txnChain)
+		s.Local, s.Leases, s.KV = catalog.NewStore(local), v3rpc.NewQuotaLeaseServer(e.Server), local
 	}
 	started.Store(s)
 	if c.Started != nil {
@@ -206,6 +210,9 @@ func (s *Server) watch(scale Scale, log *slog.Logger) {
 
 // ID returns the etcd member ID.
 func (s *Server) ID() uint64 { return uint64(s.Embedded.Server.MemberID()) }
+
+// IsOnlyVoter reports whether this member has no other voter that could succeed it.
+func (s *Server) IsOnlyVoter() bool { return hasOneVoter(s.Embedded.Server) }
 
 // isLeader reports whether this member is the Raft leader.
 func (s *Server) isLeader() bool { return uint64(s.Embedded.Server.Leader()) == s.ID() }

@@ -35,6 +35,7 @@ type silenceWatch struct {
 	paths *multipath.Monitor
 	// delay and timeout are probeDelay and probeTimeout, except in tests.
 	delay, timeout time.Duration
+	heard          lastHeard
 }
 
 // Scale is catalog.View.Timeout, for clients that exist before the view does. A nil Scale changes nothing.
@@ -57,7 +58,7 @@ func (w *silenceWatch) dial(ctx context.Context, address string) (net.Conn, erro
 		return nil, err
 	}
 	asking, cancel := context.WithCancel(context.Background())
-	c := &watchedConn{Conn: conn, watch: w, address: conn.RemoteAddr().String(), probeCtx: asking, cancel: cancel}
+	c := &watchedConn{Conn: conn, watch: w, endpoint: &address, address: conn.RemoteAddr().String(), probeCtx: asking, cancel: cancel}
 	c.timer = time.AfterFunc(w.delay, c.probe)
 	c.timer.Stop()
 	return c, nil
@@ -80,8 +81,10 @@ func (w *silenceWatch) alive(ctx context.Context, address string) bool {
 // Like any net.Conn, it is safe for concurrent use.
 type watchedConn struct {
 	net.Conn
-	watch   *silenceWatch
-	address string
+	watch *silenceWatch
+	// endpoint is the address that gRPC has dialed, and address is the one of the voter's addresses that was reached.
+	endpoint *string
+	address  string
 	// probeCtx is canceled when the connection is closed.
 	probeCtx context.Context
 	cancel   context.CancelFunc
@@ -115,6 +118,7 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
 		c.reads.Add(1)
+		c.watch.heard.Store(c.endpoint)
 		c.answered()
 	}
 	return n, err

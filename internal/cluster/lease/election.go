@@ -28,7 +28,9 @@ type Election struct {
 	// Term returns the Raft term while this server's etcd member is the leader, and 0 otherwise.
 	// The channel is closed when etcd's leader changes.
 	Term func() (uint64, <-chan struct{})
-	Log  *slog.Logger
+	// Expirer runs for as long as this server is a candidate.
+	Expirer *Expirer
+	Log     *slog.Logger
 }
 
 // This file implements the election of the cluster's leader (docs/decisions/0065). If the cluster
@@ -64,6 +66,9 @@ func (e *Election) Lead(ctx context.Context, view *catalog.View, fn func(context
 	if err != nil {
 		return err
 	}
+	var expirer sync.WaitGroup
+	defer expirer.Wait()
+	expirer.Go(func() { e.Expirer.Run(ctx) })
 	errLog := loop.ErrorLog{Log: e.Log, Message: "leader election failed; retrying"}
 	// claimed is the etcd term in which this server last became the cluster's leader. This server
 	// may take over from another leader at most once per term. Without that rule, a server that

@@ -29,6 +29,8 @@ type Holder struct {
 	// Session returns the local server's state and etcd clients, or an error if that server is not
 	// running.
 	Session func() (*etcd.Session, error)
+	// Member is this server's member of the catalog's etcd.
+	Member *etcd.Member
 	// RunID identifies this run of the daemon in the server's lease.
 	RunID string
 	// Now is the wall clock.
@@ -47,7 +49,9 @@ type leaseState struct {
 	until   time.Duration    // until is the deadline on the boottime clock.
 	longest time.Duration    // longest is the longest TTL of any lease so far.
 	since   time.Duration    // since is when the lease was last acquired or renewed after a lapse.
-	changed chan struct{}
+	// renewed is when the latest renewal arrived, and gap is the time between that renewal and the one before.
+	renewed, gap time.Duration
+	changed      chan struct{}
 }
 
 // get returns the lease's ID, the deadline until which the lease is guaranteed to be valid, and a
@@ -78,6 +82,7 @@ func (l *leaseState) noteLapse(now time.Duration) {
 	if now >= l.until {
 		l.since = now
 	}
+	l.renewed, l.gap = now, now-l.renewed
 }
 
 // recordTTL records the TTL of a lease that this server is requesting, and returns the longest TTL
@@ -168,7 +173,7 @@ func (h *Holder) Keep(
 		return err
 	}
 	k := h.newRenewer(p, timesOf(p.Cluster.GetSettings()), onRenewed)
-	k.limit = limit
+	k.limit, k.member = limit, h.Member
 	k.desired = func() leaseTimes {
 		if st := view.State(); st != nil {
 			return timesOf(st.Cluster.GetSettings())
@@ -244,7 +249,10 @@ type leaseRenewer struct {
 	leases etcdserverpb.LeaseClient
 	// typed returns the client that a confined server uses instead of the etcd API, or nil if the
 	// server is not confined. The field itself may also be nil.
-	typed    func() *confined.Client
+	typed func() *confined.Client
+	// member is nil unless the lease may be bound to a Raft term. binding is the current lease's binding.
+	member   *etcd.Member
+	binding  *termBinding
 	store    *catalog.Store
 	lease    *leaseState
 	boottime func() time.Duration
@@ -299,10 +307,22 @@ func (k *leaseRenewer) hold(ctx context.Context) error {
 		return err
 	}
 	defer k.closeStream()
+	// The leader of a large cluster can take seconds to serve a read, and its successor spreads the expiries anyway.
+	if k.binding = nil; k.member != nil && k.servers() <= manyServers {
+		k.binding = &termBinding{member: k.member, client: k.client, lease: id, serverID: k.record.GetServerId()}
+	}
+	leaderChanged := k.binding.leaderChanged()
 	for k.desired == nil || k.desired() == k.times {
-		if err := backoff.Sleep(ctx, k.sent+k.times.renewInterval(k.servers())-k.boottime()); err != nil {
-			return err
+		if err := k.binding.bind(ctx, k.times.interval); err != nil {
+			k.log.Debug("failed to bind the lease to the Raft term", "err", err)
 		}
+		select {
+		case <-time.After(k.sent + k.times.renewInterval(k.servers()) - k.boottime()):
+		case <-leaderChanged:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		leaderChanged = k.binding.leaderChanged()
 		if err := k.renew(ctx, id); err != nil {
 			return err
 		}
@@ -382,4 +402,11 @@ func (h *Holder) Held() time.Duration {
 		return now - h.lease.since
 	}
 	return 0
+}
+
+// latestGap returns the time since the latest renewal, or the time between the last two if that is longer.
+func (h *Holder) latestGap() time.Duration {
+	h.lease.mu.Lock()
+	defer h.lease.mu.Unlock()
+	return max(h.lease.gap, h.Boottime()-h.lease.renewed)
 }

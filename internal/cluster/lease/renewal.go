@@ -61,7 +61,7 @@ func (k *leaseRenewer) renew(ctx context.Context, id clientv3.LeaseID) error {
 		open[r] = true
 		r.tries <- func() {
 			select {
-			case answers <- renewalResult{r, sent, r.renew(k.leases, id, k.times.ttl)}:
+			case answers <- renewalResult{r, sent, r.renew(k.leases, k.binding, id, k.times)}:
 			case <-over:
 			}
 		}
@@ -159,8 +159,11 @@ func (k *leaseRenewer) closeStream() {
 
 // renew makes one attempt to renew the lease. After an error, the stream is unusable. The error
 // io.EOF means that the voter has redirected this server to another voter.
-func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, id clientv3.LeaseID, timeout time.Duration) (err error) {
-	defer time.AfterFunc(timeout, r.cancel).Stop()
+func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, b *termBinding, id clientv3.LeaseID, times leaseTimes) (err error) {
+	defer time.AfterFunc(times.ttl, r.cancel).Stop()
+	if err := b.check(r.ctx, times.attempt); err != nil {
+		return err
+	}
 	if r.stream == nil {
 		if r.stream, err = leases.LeaseKeepAlive(r.ctx); err != nil {
 			return err

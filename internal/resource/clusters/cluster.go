@@ -120,7 +120,7 @@ func checkSettings(set *argonv1.Settings) error {
 		time     *durationpb.Duration
 		min, max time.Duration
 	}{
-		{"lease", set.GetLease(), 2 * time.Second, time.Minute},
+		{"lease", set.GetLease(), time.Second, time.Minute},
 		{"replica grace", set.GetReplicaGrace(), time.Second, 30 * 24 * time.Hour},
 		{"voter grace", set.GetVoterGrace(), time.Second, 30 * 24 * time.Hour},
 		{"scrub interval", set.GetScrubInterval(), time.Second, maxScrubInterval},
@@ -258,6 +258,7 @@ func allWarnings(st *catalog.State, load *argonv1.CatalogUsage, now time.Time) [
 		apiview.Keyed(catalogKey, resource.PlainHints(apiview.CatalogWarnings(load))...),
 		apiview.Warnings(st),
 		apiview.StoreWarnings(st),
+		apiview.TargetWarnings(st, now),
 		backupplan.Warnings(st, now),
 		CertificateWarnings(st, now),
 		apiview.Keyed("ca-rotation-blocked", caWarnings(st, now)...),
@@ -295,7 +296,7 @@ func (s Service) SetCluster(ctx context.Context, req *argonv1.SetClusterRequest)
 		}
 	}
 	if slices.Contains(mask, "lease") && set.GetLease().AsDuration() == 0 {
-		return nil, resource.Invalidf("invalid lease duration 0 (want at least 2s)")
+		return nil, resource.Invalidf("invalid lease duration 0 (want at least 1s)")
 	}
 	if slices.Contains(mask, "replica_grace") && set.GetReplicaGrace().AsDuration() == 0 ||
 		slices.Contains(mask, "voter_grace") && set.GetVoterGrace().AsDuration() == 0 {

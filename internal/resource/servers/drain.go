@@ -3,7 +3,6 @@ package servers
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -171,8 +170,8 @@ func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 	}
 	const shown = 3
 	var remedies []*argonv1.Remedy
-	if more := len(lasting) - shown; more > 0 {
-		lasting = append(lasting[:shown], fmt.Sprintf("%d more", more))
+	if len(lasting) > shown {
+		lasting = resource.Abbreviate(lasting, shown)
 		remedies = append(remedies, resource.Remedy(resource.ActionShow, "server", next.GetMeta().GetName()))
 	}
 	return resource.Errorf(resource.ReasonInUse, "%s cannot be switched off safely: %s; %s",

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/dustin/go-humanize"
+	"github.com/zeebo/xxh3"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -76,6 +77,11 @@ type Demand struct {
 	// The On field, if set, is the only acceptable server. The First field, if set, is the
 	// preferred server, provided that it has capacity.
 	On, First string
+	// Prepared is a server that has the workload's images. It wins among servers that differ only in their load.
+	Prepared string
+	// Scatter, if set, replaces the servers' loads with a hash of this key and the server. Placements that reserve nothing would
+	// otherwise all choose the same server.
+	Scatter string
 	// Not lists excluded servers, such as those that would violate anti-affinity.
 	Not []string
 	// The At field is the server that the workload is currently assigned to. The Held field is the
@@ -101,6 +107,7 @@ var ErrNoKVM = errors.New("no available server has KVM")
 //   - the server furthest from other instances of the app, and with the fewest of them;
 //   - a server that runs members of the workload's affinity group;
 //   - the server with the most volume data in sync on its own disk, so that reads stay local;
+//   - the Prepared server;
 //   - the least loaded server;
 //   - the server that joined first.
 //
@@ -177,9 +184,11 @@ type chooser struct {
 	// These fields identify servers by their index in the ledger. The at field is the workload's
 	// current server, the near field lists the servers with in-sync replicas of its volumes, and
 	// the not field lists the excluded servers.
-	at   int
-	near []nearby
-	not  []int
+	at, prepared int
+	near         []nearby
+	not          []int
+	// scatter is the hash of Demand.Scatter.
+	scatter uint64
 	// mountable is true if the workload holds a server's mount, and that server can run it now.
 	mountable bool
 	// spreadGroup is the workload's anti-affinity group, and colocateGroup is its affinity group.
@@ -194,8 +203,8 @@ type nearby struct {
 func (l *Ledger) chooser(d *Demand) *chooser {
 	c := &chooser{
 		Demand: d, overcommit: record.CPUOvercommit(l.st.Cluster.GetSettings()),
-		memory:    [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes},
-		at:        l.at(d.At),
+		memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes},
+		at:     l.at(d.At), prepared: l.at(d.Prepared), scatter: xxh3.HashString(d.Scatter),
 		mountable: d.ServerMount && Alive(l.st, d.On) && record.AcceptsMounts(l.st.Servers.Get(d.On)),
 	}
 	if !d.IgnoreLocality {
@@ -261,6 +270,8 @@ type rank struct {
 	// server. The load field is the server's utilization with the workload on it.
 	near uint64
 	load float64
+	// prepared is true for the server in Demand.Prepared.
+	prepared bool
 }
 
 func (r *rank) less(o *rank) bool {
@@ -277,12 +288,17 @@ func (r *rank) less(o *rank) bool {
 		return r.colocated > o.colocated
 	case r.near != o.near:
 		return r.near > o.near
+	case r.prepared != o.prepared:
+		return r.prepared
 	}
 	return r.load < o.load
 }
 
 func (t *chooser) rank(c *candidate, r *rank) {
-	r.mismatch, r.load = t.mismatch(c), t.load(c)
+	r.mismatch, r.load, r.prepared = t.mismatch(c), t.load(c), t.prepared == int(c.place)
+	if t.Scatter != "" {
+		r.load = float64(xxh3.HashStringSeed(c.id(), t.scatter))
+	}
 	if len(t.ExternalBridges) > 0 {
 		r.lacks = lacks(c.server, t.ExternalBridges)
 	}

@@ -36,7 +36,7 @@ func Demand(st *catalog.State, m *catalogv1.Machine) placement.Demand {
 		Volumes: m.GetSpec().GetVolumeIds(), First: m.GetRun().GetStartOn(), At: at, Held: placement.NeedOf(recorded),
 		Level: requiredCPULevel(st, m), Trusted: m.GetSpec().GetContainer().GetBus(),
 		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
-		ExternalShares: sharerecord.ExternalOf(st, m.GetSpec()),
+		ExternalShares: sharerecord.ExternalOf(st, m.GetSpec()), Prepared: m.GetFailoverTarget().GetServerId(),
 	}
 	if !record.IsContainer(m) {
 		d.Platform, d.Labels = PlatformOf(st, m), m.GetSpec().GetServerLabels()

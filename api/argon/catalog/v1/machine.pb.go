@@ -58,6 +58,8 @@ type Machine struct {
 	// The project's grants that were needed to admit the spec. While one of them is withdrawn, only a cluster admin
 	// can start the machine. Host access that a cluster admin added is not listed.
 	RequiredGrants []v1.HostAccess `protobuf:"varint,12,rep,packed,name=required_grants,json=requiredGrants,proto3,enum=argon.v1.HostAccess" json:"required_grants,omitempty"`
+	// Set for a workload that starts from images, if another server could run it.
+	FailoverTarget *FailoverTarget `protobuf:"bytes,13,opt,name=failover_target,json=failoverTarget,proto3" json:"failover_target,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -176,6 +178,77 @@ func (x *Machine) GetRequiredGrants() []v1.HostAccess {
 	return nil
 }
 
+func (x *Machine) GetFailoverTarget() *FailoverTarget {
+	if x != nil {
+		return x.FailoverTarget
+	}
+	return nil
+}
+
+// FailoverTarget is the server that would take a workload over. It fetches and unpacks the workload's images in advance,
+// and reserves nothing. The controller chooses the server, and the server writes the other fields.
+type FailoverTarget struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId string                 `protobuf:"bytes,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The workload's images that the server could start from at once.
+	ReadyImageIds []string `protobuf:"bytes,2,rep,name=ready_image_ids,json=readyImageIds,proto3" json:"ready_image_ids,omitempty"`
+	// Why the server has failed to prepare another image. It retries.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailoverTarget) Reset() {
+	*x = FailoverTarget{}
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailoverTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailoverTarget) ProtoMessage() {}
+
+func (x *FailoverTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailoverTarget.ProtoReflect.Descriptor instead.
+func (*FailoverTarget) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FailoverTarget) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *FailoverTarget) GetReadyImageIds() []string {
+	if x != nil {
+		return x.ReadyImageIds
+	}
+	return nil
+}
+
+func (x *FailoverTarget) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // MachineRun is the desired run state of a machine.
 type MachineRun struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -203,7 +276,7 @@ type MachineRun struct {
 
 func (x *MachineRun) Reset() {
 	*x = MachineRun{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[1]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -215,7 +288,7 @@ func (x *MachineRun) String() string {
 func (*MachineRun) ProtoMessage() {}
 
 func (x *MachineRun) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[1]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -228,7 +301,7 @@ func (x *MachineRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineRun.ProtoReflect.Descriptor instead.
 func (*MachineRun) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{1}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MachineRun) GetDesired() v1.DesiredState {
@@ -331,7 +404,7 @@ type MachineStatus struct {
 
 func (x *MachineStatus) Reset() {
 	*x = MachineStatus{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[2]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -343,7 +416,7 @@ func (x *MachineStatus) String() string {
 func (*MachineStatus) ProtoMessage() {}
 
 func (x *MachineStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[2]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -356,7 +429,7 @@ func (x *MachineStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineStatus.ProtoReflect.Descriptor instead.
 func (*MachineStatus) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MachineStatus) GetState() v1.MachineState {
@@ -527,7 +600,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[3]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +612,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[3]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +625,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Assignment) GetServerId() string {
@@ -658,7 +731,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +743,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +756,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -734,7 +807,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +819,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +832,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReportedState) GetState() v1.MachineState {
@@ -795,7 +868,7 @@ type PreparedImage struct {
 
 func (x *PreparedImage) Reset() {
 	*x = PreparedImage{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -807,7 +880,7 @@ func (x *PreparedImage) String() string {
 func (*PreparedImage) ProtoMessage() {}
 
 func (x *PreparedImage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -820,7 +893,7 @@ func (x *PreparedImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparedImage.ProtoReflect.Descriptor instead.
 func (*PreparedImage) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PreparedImage) GetImageId() string {
@@ -841,7 +914,7 @@ var File_argon_catalog_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x04\n" +
+	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7\x04\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12.\n" +
@@ -862,7 +935,12 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	" \x01(\tR\n" +
 	"originalId\x12'\n" +
 	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\x12=\n" +
-	"\x0frequired_grants\x18\f \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\"\xae\x02\n" +
+	"\x0frequired_grants\x18\f \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\x12I\n" +
+	"\x0ffailover_target\x18\r \x01(\v2 .argon.catalog.v1.FailoverTargetR\x0efailoverTarget\"k\n" +
+	"\x0eFailoverTarget\x12\x1b\n" +
+	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12&\n" +
+	"\x0fready_image_ids\x18\x02 \x03(\tR\rreadyImageIds\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xae\x02\n" +
 	"\n" +
 	"MachineRun\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1d\n" +
@@ -938,66 +1016,68 @@ func file_argon_catalog_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_machine_proto_rawDescData
 }
 
-var file_argon_catalog_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_argon_catalog_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_argon_catalog_v1_machine_proto_goTypes = []any{
 	(*Machine)(nil),               // 0: argon.catalog.v1.Machine
-	(*MachineRun)(nil),            // 1: argon.catalog.v1.MachineRun
-	(*MachineStatus)(nil),         // 2: argon.catalog.v1.MachineStatus
-	(*Assignment)(nil),            // 3: argon.catalog.v1.Assignment
-	(*Move)(nil),                  // 4: argon.catalog.v1.Move
-	(*ReportedState)(nil),         // 5: argon.catalog.v1.ReportedState
-	(*PreparedImage)(nil),         // 6: argon.catalog.v1.PreparedImage
-	(*v1.Meta)(nil),               // 7: argon.v1.Meta
-	(*v1.MachineSpec)(nil),        // 8: argon.v1.MachineSpec
-	(*v1.InstanceOf)(nil),         // 9: argon.v1.InstanceOf
-	(v1.WorkloadKind)(0),          // 10: argon.v1.WorkloadKind
-	(v1.HostAccess)(0),            // 11: argon.v1.HostAccess
-	(v1.DesiredState)(0),          // 12: argon.v1.DesiredState
-	(*v1.Resume)(nil),             // 13: argon.v1.Resume
-	(v1.BootFrom)(0),              // 14: argon.v1.BootFrom
-	(v1.MachineState)(0),          // 15: argon.v1.MachineState
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(v1.Acceleration)(0),          // 17: argon.v1.Acceleration
-	(*v1.GuestInfo)(nil),          // 18: argon.v1.GuestInfo
-	(*v1.DiskSize)(nil),           // 19: argon.v1.DiskSize
-	(*v1.Migration)(nil),          // 20: argon.v1.Migration
-	(*v1.MigrationReport)(nil),    // 21: argon.v1.MigrationReport
-	(*v1.Hardware)(nil),           // 22: argon.v1.Hardware
-	(*v1.HostDevice)(nil),         // 23: argon.v1.HostDevice
+	(*FailoverTarget)(nil),        // 1: argon.catalog.v1.FailoverTarget
+	(*MachineRun)(nil),            // 2: argon.catalog.v1.MachineRun
+	(*MachineStatus)(nil),         // 3: argon.catalog.v1.MachineStatus
+	(*Assignment)(nil),            // 4: argon.catalog.v1.Assignment
+	(*Move)(nil),                  // 5: argon.catalog.v1.Move
+	(*ReportedState)(nil),         // 6: argon.catalog.v1.ReportedState
+	(*PreparedImage)(nil),         // 7: argon.catalog.v1.PreparedImage
+	(*v1.Meta)(nil),               // 8: argon.v1.Meta
+	(*v1.MachineSpec)(nil),        // 9: argon.v1.MachineSpec
+	(*v1.InstanceOf)(nil),         // 10: argon.v1.InstanceOf
+	(v1.WorkloadKind)(0),          // 11: argon.v1.WorkloadKind
+	(v1.HostAccess)(0),            // 12: argon.v1.HostAccess
+	(v1.DesiredState)(0),          // 13: argon.v1.DesiredState
+	(*v1.Resume)(nil),             // 14: argon.v1.Resume
+	(v1.BootFrom)(0),              // 15: argon.v1.BootFrom
+	(v1.MachineState)(0),          // 16: argon.v1.MachineState
+	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(v1.Acceleration)(0),          // 18: argon.v1.Acceleration
+	(*v1.GuestInfo)(nil),          // 19: argon.v1.GuestInfo
+	(*v1.DiskSize)(nil),           // 20: argon.v1.DiskSize
+	(*v1.Migration)(nil),          // 21: argon.v1.Migration
+	(*v1.MigrationReport)(nil),    // 22: argon.v1.MigrationReport
+	(*v1.Hardware)(nil),           // 23: argon.v1.Hardware
+	(*v1.HostDevice)(nil),         // 24: argon.v1.HostDevice
 }
 var file_argon_catalog_v1_machine_proto_depIdxs = []int32{
-	7,  // 0: argon.catalog.v1.Machine.meta:type_name -> argon.v1.Meta
-	8,  // 1: argon.catalog.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	1,  // 2: argon.catalog.v1.Machine.run:type_name -> argon.catalog.v1.MachineRun
-	3,  // 3: argon.catalog.v1.Machine.assignment:type_name -> argon.catalog.v1.Assignment
-	2,  // 4: argon.catalog.v1.Machine.status:type_name -> argon.catalog.v1.MachineStatus
-	9,  // 5: argon.catalog.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
-	10, // 6: argon.catalog.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
-	11, // 7: argon.catalog.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
-	12, // 8: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	13, // 9: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	14, // 10: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	15, // 11: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	16, // 12: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	17, // 13: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	18, // 14: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	19, // 15: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	5,  // 16: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
-	6,  // 17: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
-	4,  // 18: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
-	20, // 19: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
-	21, // 20: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	22, // 21: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	16, // 22: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	23, // 23: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
-	16, // 24: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
-	15, // 25: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	16, // 26: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	8,  // 0: argon.catalog.v1.Machine.meta:type_name -> argon.v1.Meta
+	9,  // 1: argon.catalog.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	2,  // 2: argon.catalog.v1.Machine.run:type_name -> argon.catalog.v1.MachineRun
+	4,  // 3: argon.catalog.v1.Machine.assignment:type_name -> argon.catalog.v1.Assignment
+	3,  // 4: argon.catalog.v1.Machine.status:type_name -> argon.catalog.v1.MachineStatus
+	10, // 5: argon.catalog.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	11, // 6: argon.catalog.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
+	12, // 7: argon.catalog.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
+	1,  // 8: argon.catalog.v1.Machine.failover_target:type_name -> argon.catalog.v1.FailoverTarget
+	13, // 9: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	14, // 10: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	15, // 11: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	16, // 12: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	17, // 13: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	18, // 14: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	19, // 15: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	20, // 16: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	6,  // 17: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
+	7,  // 18: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
+	5,  // 19: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
+	21, // 20: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
+	22, // 21: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	23, // 22: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	17, // 23: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	24, // 24: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	17, // 25: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
+	16, // 26: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	17, // 27: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_machine_proto_init() }
@@ -1011,7 +1091,7 @@ func file_argon_catalog_v1_machine_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_machine_proto_rawDesc), len(file_argon_catalog_v1_machine_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@
 //	img, err := rootfs.Load(path, rootfs.LoadOptions{})   // detects the format
 //	defer img.Close()
 //	err = img.Write(w)                                    // an archive for storage
-//	tree, err := rootfs.Unpack(ctx, img, dir, maxBytes)   // once; later use rootfs.Open(dir)
+//	tree, err := rootfs.Unpack(ctx, img, dir, maxBytes, nil)   // once; later use rootfs.Open(dir)
 //	… container.Spec{Root: tree.Root, Args: tree.Args(nil), Env: tree.Config.Env, …}
 //
 // Images are untrusted. Unpacking never changes anything outside the image's directory, and a

@@ -104,11 +104,11 @@ func TestSlowImageDoesNotBlockOthers(t *testing.T) {
 	defer cancel()
 	img, dir := imageOf(t, tarOf(t, entry{"a", "1"})), t.TempDir()
 	slow := hookedImage{img, func() {
-		if _, err := rootfs.Unpack(ctx, img, filepath.Join(dir, "other"), ampleLimit); err != nil {
+		if _, err := rootfs.Unpack(ctx, img, filepath.Join(dir, "other"), ampleLimit, nil); err != nil {
 			t.Errorf("unpack another image: %v", err)
 		}
 	}}
-	if _, err := rootfs.Unpack(t.Context(), slow, filepath.Join(dir, "slow"), ampleLimit); err != nil {
+	if _, err := rootfs.Unpack(t.Context(), slow, filepath.Join(dir, "slow"), ampleLimit, nil); err != nil {
 		t.Error(err)
 	}
 }
@@ -118,7 +118,7 @@ func TestUnpackDiscardsInterruptedAttempt(t *testing.T) {
 	if err := os.MkdirAll(dir+".part/root/stale", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	tree, err := rootfs.Unpack(t.Context(), imageOf(t, tarOf(t, entry{"a", "1"})), dir, ampleLimit)
+	tree, err := rootfs.Unpack(t.Context(), imageOf(t, tarOf(t, entry{"a", "1"})), dir, ampleLimit, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -176,11 +176,11 @@ func TestConcurrentUnpacksLeaveFreeSpace(t *testing.T) {
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 	img := imageOf(t, tarOf(t, entry{"a", strings.Repeat("x", 7<<20)}))
 	second := hookedImage{img, func() {
-		if _, err := rootfs.Unpack(t.Context(), img, filepath.Join(dir, "first"), ampleLimit); err != nil {
+		if _, err := rootfs.Unpack(t.Context(), img, filepath.Join(dir, "first"), ampleLimit, nil); err != nil {
 			t.Errorf("unpack the first image: %v", err)
 		}
 	}}
-	if _, err := rootfs.Unpack(t.Context(), second, filepath.Join(dir, "second"), ampleLimit); err == nil || !strings.Contains(err.Error(), "free disk space") {
+	if _, err := rootfs.Unpack(t.Context(), second, filepath.Join(dir, "second"), ampleLimit, nil); err == nil || !strings.Contains(err.Error(), "free disk space") {
 		t.Errorf("got %v, want an error about free disk space", err)
 	}
 }

@@ -33,6 +33,8 @@ type unpacker struct {
 	// unread is the remaining number of bytes that may be read from the decompressed layers.
 	unread int64
 	space  *spaceGuard
+	// observer receives a copy of the decompressed layers.
+	observer io.Writer
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
 	// created holds the paths that the current layer has created. Whiteouts must not remove them,
@@ -67,7 +69,7 @@ func newUnpacker(ctx context.Context, dir string, maxBytes int64) (*unpacker, er
 		return nil, err
 	}
 	return &unpacker{
-		ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space,
+		ctx: ctx, root: root, left: maxBytes, unread: maxBytes, space: space, observer: io.Discard,
 		sparseLeft: min(maxBytes, math.MaxInt64/sparseFactor) * sparseFactor,
 	}, nil
 }
@@ -105,7 +107,7 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 }
 
 func (u *unpacker) limit(r io.Reader) io.Reader {
-	return limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}
+	return io.TeeReader(limitedReader{u.ctx, guardedReader{r, u.space}, &u.unread}, u.observer)
 }
 
 // entries starts a layer, and calls apply for each entry of its tar stream.

@@ -38,7 +38,7 @@ func storeAndUnpack(t *testing.T, img v1.Image, limit int64) rootfs.Tree {
 	loaded, err := rootfs.Load(archive, rootfs.LoadOptions{})
 	must(t, err)
 	defer loaded.Close()
-	tree, err := rootfs.Unpack(t.Context(), loaded, archive+".tree", limit)
+	tree, err := rootfs.Unpack(t.Context(), loaded, archive+".tree", limit, nil)
 	must(t, err)
 	return tree
 }

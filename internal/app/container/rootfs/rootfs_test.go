@@ -135,7 +135,7 @@ func list(t *testing.T, root string) []string {
 func unpack(t *testing.T, img v1.Image, most int64) ([]string, error) {
 	t.Helper()
 	above := t.TempDir()
-	tree, err := rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), most)
+	tree, err := rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), most, nil)
 	if err != nil {
 		if left := list(t, above); len(left) > 0 {
 			t.Errorf("failed unpack (%v) left %q behind", err, left)
@@ -243,7 +243,7 @@ func TestLoad(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tree, err := rootfs.Unpack(t.Context(), again, at(name+".tree"), ampleLimit)
+		tree, err := rootfs.Unpack(t.Context(), again, at(name+".tree"), ampleLimit, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -312,7 +312,7 @@ func TestBuildImage(t *testing.T) {
 		if err := errors.Join(img.Write(&first), img.Write(&second)); err != nil || !bytes.Equal(first.Bytes(), second.Bytes()) {
 			t.Errorf("%s: two writes differ, err = %v", name, err)
 		}
-		tree, err := rootfs.Unpack(t.Context(), img, at(name+".tree"), ampleLimit)
+		tree, err := rootfs.Unpack(t.Context(), img, at(name+".tree"), ampleLimit, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -403,7 +403,7 @@ func TestUnpackOnce(t *testing.T) {
 	var all sync.WaitGroup
 	for range 10 {
 		all.Go(func() {
-			if tree, err := rootfs.Unpack(t.Context(), img, dir, ampleLimit); err != nil {
+			if tree, err := rootfs.Unpack(t.Context(), img, dir, ampleLimit, nil); err != nil {
 				t.Error(err)
 			} else if _, err := os.Stat(filepath.Join(tree.Root, "a")); err != nil {
 				t.Error(err)
@@ -452,7 +452,7 @@ func FuzzUnpack(f *testing.F) {
 		if err != nil {
 			return
 		}
-		_, err = rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), 1<<20)
+		_, err = rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), 1<<20, nil)
 		left, rerr := os.ReadDir(above)
 		if rerr != nil {
 			t.Fatal(rerr)
@@ -485,7 +485,7 @@ func FuzzLoad(f *testing.F) {
 		if err != nil {
 			return
 		}
-		_, _ = rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), 1<<20)
+		_, _ = rootfs.Unpack(t.Context(), img, filepath.Join(above, "image"), 1<<20, nil)
 		if err := img.Close(); err != nil {
 			t.Error(err)
 		}

@@ -82,8 +82,9 @@ const lockInterval = 20 * time.Millisecond
 
 // Unpack atomically unpacks an image to dir. If dir already exists, or another caller is unpacking
 // to it, Unpack returns that tree. maxBytes limits the unpacked size. The parent of dir must be
-// readable only by root, because an image may contain setuid programs.
-func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64) (Tree, error) {
+// readable only by root, because an image may contain setuid programs. progress, which may be nil, receives the number of bytes
+// that have been unpacked.
+func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64, progress func(int64)) (Tree, error) {
 	part := dir + partSuffix
 	for {
 		if t, err := Open(dir); err == nil {
@@ -95,7 +96,7 @@ func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64) (Tree
 		}
 		if lock != nil {
 			defer lock.Close()
-			return unpackLocked(ctx, img, dir, part, maxBytes)
+			return unpackLocked(ctx, img, dir, part, maxBytes, progress)
 		}
 		select {
 		case <-ctx.Done():
@@ -132,11 +133,11 @@ func tryLockDir(dir string) (*os.File, error) {
 
 // unpackLocked unpacks an image into the temporary directory named by "part", and then renames that
 // directory to dir. The caller must have locked the temporary directory.
-func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes int64) (Tree, error) {
+func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes int64, progress func(int64)) (Tree, error) {
 	if t, err := Open(dir); err == nil {
 		return t, os.RemoveAll(part)
 	}
-	if err := unpackTo(ctx, img, part, maxBytes); err != nil {
+	if err := unpackTo(ctx, img, part, maxBytes, progress); err != nil {
 		return Tree{}, errors.Join(fmt.Errorf("unpack image: %w", err), os.RemoveAll(part))
 	}
 	if err := os.Rename(part, dir); err != nil {
@@ -145,7 +146,7 @@ func unpackLocked(ctx context.Context, img v1.Image, dir, part string, maxBytes 
 	return Open(dir)
 }
 
-func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) error {
+func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64, progress func(int64)) error {
 	tree := filepath.Join(dir, treeName)
 	if err := errors.Join(os.RemoveAll(tree), os.Mkdir(tree, 0o755)); err != nil { // a crash may have left a partial tree
 		return err
@@ -166,6 +167,9 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 		return err
 	}
 	defer u.root.Close()
+	if progress != nil {
+		u.observer = &byteCounter{report: progress}
+	}
 	for i, l := range layers {
 		if err := u.layer(l, about.RootFS.DiffIDs[i]); err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
@@ -184,6 +188,18 @@ func unpackTo(ctx context.Context, img v1.Image, dir string, maxBytes int64) err
 	}
 	// Sync the tree, because it is reused from now on, even after a power failure.
 	return filetree.SyncFileSystem(dir)
+}
+
+// byteCounter reports the total number of bytes after each write.
+type byteCounter struct {
+	total  int64
+	report func(int64)
+}
+
+func (c *byteCounter) Write(p []byte) (int, error) {
+	c.total += int64(len(p))
+	c.report(c.total)
+	return len(p), nil
 }
 
 // verifyingReader reads a layer and checks it against the digest in the image.

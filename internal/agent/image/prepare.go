@@ -1,0 +1,138 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
+)
+
+// This file prepares images for workloads, and reports on that as their failover target (docs/decisions/0128).
+
+// maxAdvanceJobs limits the images that are prepared in advance at one time, which competes with running workloads.
+const maxAdvanceJobs = 2
+
+// Preparation describes what a workload that needs an image is waiting for. It is empty if the workload can start from the
+// image now. err is the failure of the last attempt to unpack the image, which is retried.
+func (p *Pass) Preparation(imageID string) (waitReason string, err error) {
+	image := p.plan.State.Images.Get(imageID)
+	name := cmp.Or(image.GetMeta().GetName(), imageID)
+	switch {
+	case !p.Has(imageID):
+		waitReason = fmt.Sprintf("image %s is being copied to the server", name)
+	case hasTree(image) && !p.rc.unpacked[imageID]:
+		waitReason = fmt.Sprintf("image %s is being unpacked", name)
+		_, err = p.plan.Failure(jobKey(imageID))
+	default:
+		return "", nil
+	}
+	if n := p.rc.progress[imageID]; n > 0 {
+		waitReason += fmt.Sprintf(" (%s so far)", humanize.IBytes(uint64(n)))
+	}
+	if !errors.As(err, new(unpackError)) {
+		err = nil
+	}
+	return waitReason, err
+}
+
+// unpackError distinguishes a failure to unpack an image from the failures of the image's other jobs.
+type unpackError struct{ error }
+
+func (rc *Reconciler) unpack(ctx context.Context, id string) error {
+	report, end := rc.trackProgress(id)
+	defer end()
+	if err := rc.storage.Unpack(ctx, id, report); err != nil {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		return unpackError{err}
+	}
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.unpacked[id] = true
+	return nil
+}
+
+// trackProgress returns a callback that publishes the bytes of a job at most once per reconcile.ProgressInterval, and a function
+// that ends the job's progress.
+func (rc *Reconciler) trackProgress(id string) (report func(bytes int64), end func()) {
+	last := rc.Now()
+	report = func(bytes int64) {
+		if now := rc.Now(); now.Sub(last) >= reconcile.ProgressInterval {
+			last = now
+			rc.mu.Lock()
+			defer rc.mu.Unlock()
+			rc.progress[id] = bytes
+		}
+	}
+	return report, func() {
+		rc.mu.Lock()
+		defer rc.mu.Unlock()
+		delete(rc.progress, id)
+	}
+}
+
+// planAdvanceJobs continues the running jobs among those that prepare images in advance, and adds others up to the limit.
+func (p *Pass) planAdvanceJobs() {
+	free, waiting := maxAdvanceJobs, []string{}
+	for _, key := range slices.Sorted(maps.Keys(p.advance)) {
+		switch retryAt, _ := p.plan.Failure(key); {
+		case p.plan.Running(key) != nil:
+			free--
+			p.plan.Add(key, p.advance[key])
+		case p.plan.Now.Before(retryAt): // The job keeps its backoff, and does not start.
+			p.plan.Add(key, p.advance[key])
+		default:
+			waiting = append(waiting, key)
+		}
+	}
+	for _, key := range waiting[:min(max(free, 0), len(waiting))] {
+		p.plan.Add(key, p.advance[key])
+	}
+}
+
+// planTargetReport records which of a workload's images this server has prepared.
+func (p *Pass) planTargetReport(m *catalogv1.Machine) {
+	rc, id := p.rc, m.GetMeta().GetId()
+	target := &catalogv1.FailoverTarget{ServerId: rc.ServerID}
+	for _, imageID := range p.plan.State.ImagesToRun(m) {
+		if waitReason, err := p.Preparation(imageID); err != nil {
+			target.Error = fieldlimit.Truncate(err.Error())
+		} else if waitReason == "" {
+			target.ReadyImageIds = append(target.ReadyImageIds, imageID)
+		}
+	}
+	if proto.Equal(target, m.GetFailoverTarget()) {
+		return
+	}
+	p.plan.Add("target/"+id, reconcile.Job{Step: "report", Run: func(ctx context.Context) error {
+		return rc.reportTarget(ctx, id, target)
+	}})
+}
+
+func (rc *Reconciler) reportTarget(ctx context.Context, machineID string, target *catalogv1.FailoverTarget) error {
+	_, err := rc.Store.Machines.Update(ctx, machineID, func(m *catalogv1.Machine) error {
+		if m.GetFailoverTarget().GetServerId() != rc.ServerID || proto.Equal(m.GetFailoverTarget(), target) {
+			return reconcile.ErrStale
+		}
+		m.FailoverTarget = target
+		return nil
+	})
+	if errors.Is(err, catalog.ErrNotFound) {
+		return reconcile.ErrStale
+	}
+	if err != nil {
+		return fmt.Errorf("report the prepared images: %w", err)
+	}
+	return nil
+}

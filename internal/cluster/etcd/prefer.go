@@ -1,0 +1,78 @@
+package etcd
+
+import (
+	"context"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/balancer/endpointsharding"
+	"google.golang.org/grpc/balancer/pickfirst"
+	"google.golang.org/grpc/connectivity"
+)
+
+// This file sends a request to the voter from which the client has heard last (docs/decisions/0129). A connection to a voter
+// that has lost power looks healthy until it is used. In plain rotation, one of the requests of a takeover would therefore wait
+// for silenceWatch. Lease renewals have moved on to a live voter long before.
+
+// lastHeard holds the address of the voter that has sent data most recently, or nil after a failure.
+type lastHeard struct{ atomic.Pointer[string] }
+
+// preferenceKey is the context key of the address to which a request should go.
+type preferenceKey struct{}
+
+// prefer is a grpc.UnaryClientInterceptor. The retry after a failure goes to the next voter in the rotation.
+func (h *lastHeard) prefer(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	if address := h.Load(); address != nil {
+		ctx = context.WithValue(ctx, preferenceKey{}, *address)
+	}
+	err := invoke(ctx, method, req, reply, cc, opts...)
+	if err != nil {
+		h.Store(nil)
+	}
+	return err
+}
+
+const (
+	// balancerName names a policy that is like round_robin, but obeys preferenceKey.
+	balancerName  = "argon_preferred_voter"
+	serviceConfig = `{"loadBalancingConfig": [{"` + balancerName + `": {}}]}`
+)
+
+func init() { balancer.Register(balancerBuilder{}) } // gRPC accepts a policy only through its registry.
+
+type balancerBuilder struct{}
+
+func (balancerBuilder) Name() string { return balancerName }
+
+func (balancerBuilder) Build(cc balancer.ClientConn, o balancer.BuildOptions) balancer.Balancer {
+	return endpointsharding.NewBalancer(preferringConn{cc}, o, balancer.Get(pickfirst.Name).Build, endpointsharding.Options{})
+}
+
+// preferringConn wraps the pickers of endpointsharding, which rotate.
+type preferringConn struct{ balancer.ClientConn }
+
+func (c preferringConn) UpdateState(s balancer.State) {
+	p := preferringPicker{rotation: s.Picker, ready: map[string]balancer.Picker{}}
+	for _, child := range endpointsharding.ChildStatesFromPicker(s.Picker) {
+		if child.State.ConnectivityState == connectivity.Ready {
+			p.ready[child.Endpoint.Addresses[0].Addr] = child.State.Picker
+		}
+	}
+	s.Picker = p
+	c.ClientConn.UpdateState(s)
+}
+
+type preferringPicker struct {
+	rotation balancer.Picker
+	ready    map[string]balancer.Picker
+}
+
+func (p preferringPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	if address, _ := info.Ctx.Value(preferenceKey{}).(string); p.ready[address] != nil {
+		return p.ready[address].Pick(info)
+	}
+	return p.rotation.Pick(info)
+}

@@ -1,0 +1,69 @@
+package controller
+
+import (
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+)
+
+// This file chooses the failover targets, which prepare the images of workloads in advance (docs/decisions/0128).
+
+const (
+	// targetRetryInterval is the time between two attempts to find a target for a workload that has none.
+	targetRetryInterval = 10 * time.Second
+	// prepareTimeout is how long a drain waits for failover targets, from its start.
+	prepareTimeout = 10 * time.Minute
+)
+
+// retarget updates a workload's failover target, and reports whether that has changed the record.
+func (p *Planner) retarget(m *catalogv1.Machine) bool {
+	if p.st.Cluster.GetSchemaVersion() < catalog.FailoverSchema {
+		return false
+	}
+	to := p.nextTarget(m)
+	if to == m.GetFailoverTarget().GetServerId() {
+		return false
+	}
+	next, what := proto.CloneOf(m), "has no failover target"
+	if next.FailoverTarget = nil; to != "" {
+		next.FailoverTarget, what = &catalogv1.FailoverTarget{ServerId: to}, fmt.Sprintf("would fail over to %s", p.name(to))
+	}
+	p.putMachine(m, next, what)
+	return true
+}
+
+func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
+	present := m.GetFailoverTarget().GetServerId()
+	switch {
+	case !workload.NeedsTarget(p.st, m):
+		return ""
+	case !record.HasGuest(m): // A new target must not compete with the workload's own start.
+		return present
+	case present != "" && !placement.Alive(p.st, present) && !p.mustLeave(m) && !p.lostPastGrace(present):
+		return present // A reboot must not make other servers unpack all of its images.
+	}
+	if serverID = workload.PlaceTarget(p.ledger, m); serverID == "" {
+		p.at(p.now.Truncate(targetRetryInterval).Add(targetRetryInterval))
+	}
+	return serverID
+}
+
+// awaitsTarget reports whether a running workload must stay on its drained server, until its target has prepared the images.
+func (p *Planner) awaitsTarget(m *catalogv1.Machine) bool {
+	if !record.HasGuest(m) {
+		return false
+	}
+	drain := p.st.Servers.Get(m.GetAssignment().GetServerId()).GetDrain()
+	if drain != nil && p.due(drain.GetSince(), prepareTimeout) {
+		return false
+	}
+	target := m.GetFailoverTarget()
+	return p.retarget(m) || target != nil && target.GetError() == "" && !p.st.IsPrepared(m)
+}

@@ -1,0 +1,85 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// targetCluster runs one instance on five servers, until the instance has a failover target.
+type targetCluster struct{ *appCluster }
+
+func newTargetCluster(t *testing.T) targetCluster {
+	app := webApp()
+	app.Spec.Instances = new(uint32(1))
+	r := targetCluster{newAppCluster(t, app, "a", "b", "c", "d", "e")}
+	r.Cluster.SchemaVersion = catalog.FailoverSchema
+	r.advance(5 * time.Second)
+	if r.target() == "" || r.target() == r.home() {
+		t.Fatalf("the instance is on %q, with the target %q", r.home(), r.target())
+	}
+	return r
+}
+
+func (r targetCluster) only() (m *catalogv1.Machine) {
+	for m = range r.Machines.Values() {
+	}
+	return m
+}
+
+func (r targetCluster) home() string   { return r.only().GetAssignment().GetServerId() }
+func (r targetCluster) target() string { return r.only().GetFailoverTarget().GetServerId() }
+
+func TestFailoverGoesToTheTarget(t *testing.T) {
+	for range 10 { // The target depends on the instance's random ID.
+		r := newTargetCluster(t)
+		lost, target := r.home(), r.target()
+		r.Leases.Delete(lost)
+		r.advance(5 * time.Second)
+		if r.home() != target || r.target() == "" || r.target() == lost || r.target() == target {
+			t.Fatalf("after the loss of %s with the target %s: on %q, with the target %q", lost, target, r.home(), r.target())
+		}
+	}
+}
+
+func TestTargetOutlastsItsReboot(t *testing.T) {
+	r := newTargetCluster(t)
+	target := r.target()
+	r.Leases.Delete(target)
+	if r.advance(time.Minute); r.target() != target {
+		t.Errorf("the target has changed from %s to %q within the grace period", target, r.target())
+	}
+	if r.advance(10 * time.Minute); r.target() == target || r.target() == "" {
+		t.Errorf("the target is %q after the grace period of %s", r.target(), target)
+	}
+}
+
+func TestDrainWaitsForTheTarget(t *testing.T) {
+	for name, tc := range map[string]struct {
+		report *catalogv1.FailoverTarget
+		wait   time.Duration
+	}{
+		"ready":  {&catalogv1.FailoverTarget{ReadyImageIds: []string{"i"}}, 0},
+		"failed": {&catalogv1.FailoverTarget{Error: "no space"}, 0},
+		"silent": {&catalogv1.FailoverTarget{}, prepareTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newTargetCluster(t)
+			home := r.home()
+			r.Servers.Get(home).Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
+			if r.advance(time.Minute); r.home() != home || r.only().GetAssignment().GetMove() != nil {
+				t.Fatal("the instance has stopped before its target was ready")
+			}
+			proto.Merge(r.only().GetFailoverTarget(), tc.report)
+			if r.advance(tc.wait + 5*time.Second); r.home() == home {
+				t.Error("the instance has not moved")
+			}
+		})
+	}
+}

@@ -1,0 +1,23 @@
+package workload
+
+import (
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
+)
+
+// NeedsTarget reports whether a workload needs a failover target (docs/decisions/0128). It does if it starts from images, is meant
+// to keep running, and is not bound to its server.
+func NeedsTarget(st *catalog.State, m *catalogv1.Machine) bool {
+	of := m.GetInstanceOf()
+	return record.ToRun(m) && len(st.ImagesToRun(m)) > 0 && of.GetRun() == 0 && of.GetServerId() == "" && !HasLocalVolume(st, m)
+}
+
+// PlaceTarget returns the server that would take a workload over now, or "" if there is none. It prefers the present target.
+func PlaceTarget(l *placement.Ledger, m *catalogv1.Machine) string {
+	d := Demand(l.State(), m)
+	d.Not, d.Scatter = []string{m.GetAssignment().GetServerId()}, m.GetMeta().GetId()
+	serverID, _ := l.Place(d) // The cluster's survivability reports a lack of capacity.
+	return serverID
+}
