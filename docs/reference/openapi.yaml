@@ -8142,6 +8142,10 @@ components:
             it is unknown.
           format: uint32
           type: integer
+        mainNetworkDown:
+          description: The server reaches most voters only at their data addresses.
+            Its overlay traffic then uses the data network too.
+          type: boolean
         memberId:
           description: The etcd member ID, or 0 if the server has not been added to
             etcd.

@@ -40,6 +40,7 @@ func TestGracePeriods(t *testing.T) {
 			sig.answering = map[string]bool{"s0": from <= second && second < until}
 		}
 	}
+	failedLeader := func(_ fixture, _ int, sig *signals) { sig.failedLeader = "s0" }
 	late := func(_ fixture, _ int, sig *signals) { sig.late = []string{"s1", "s2"} }
 	flapping := func(f fixture, second int, _ *signals) {
 		for _, id := range []string{"s1", "s2", "s3"} {
@@ -63,6 +64,8 @@ func TestGracePeriods(t *testing.T) {
 		{"many servers in the only zone", slices.Repeat([]string{"a"}, 8), []script{down("s1", "s2")}, 6},
 		{"many servers about to expire", nil, []script{late}, 6},
 		{"servers are returning", nil, []script{down("s1", "s2"), returns("s1", 5), returns("s2", 10)}, 16},
+		{"the failed leader after this server's own outage", nil, []script{outage(0), failedLeader}, 0},
+		{"the failed leader answers", nil, []script{failedLeader, answers(0, 100)}, 6},
 		{"one server flaps", nil, []script{down("s1", "s2"), returns("s1", 2, 4, 6, 8)}, 8},
 		{"many servers flap", nil, []script{flapping}, 60},
 		{"outage that other leases survive", nil, []script{outage(600)}, 606},

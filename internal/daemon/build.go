@@ -42,6 +42,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/lease"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/cluster/redundancy"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/controller/leadership"
@@ -309,10 +310,10 @@ func (s *server) newMeter(m *components, volumes *metrics.Volumes) *meter.Meter 
 }
 
 // newReporter constructs the component that keeps this server's record up to date.
-func (s *server) newReporter(m *components) *serverstatus.Reporter {
+func (s *server) newReporter(m *components, link *redundancy.MainLink) *serverstatus.Reporter {
 	hasNFSClient := capability.Cache(nfsmount.Available) // each check may run modprobe
 	return &serverstatus.Reporter{
-		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events,
+		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events, LinkChanged: link.Changed(),
 		Observe: func() (*argonv1.Server, error) {
 			capacity, used, err := s.resources.Measure()
 			if free, total := record.Space(m.view.State().Servers.Get(s.member.ID()), s.disks.Measure()); err == nil {
@@ -324,8 +325,8 @@ func (s *server) newReporter(m *components) *serverstatus.Reporter {
 				Capacity: capacity, Used: used, Version: s.Version(),
 				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.NoOutboundReason,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(), Proxy: m.proxy.Report(),
-				Bridges: m.networks.Bridges(),
-				Nics:    m.networks.NICs(), Encryption: m.networks.Encryption(),
+				Bridges: m.networks.Bridges(), MainNetworkDown: link.Down(),
+				Nics: m.networks.NICs(), Encryption: m.networks.Encryption(),
 				HostAddresses: agentnetwork.HostAddresses(s.Log), Inventory: m.devices.Inventory(),
 				BusyPercent: busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),
 			}

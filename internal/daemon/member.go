@@ -130,6 +130,7 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 	close(s.ready)
 	keys := diskkeys.Client{Env: s.Env()}
 	g, ctx := errgroup.WithContext(ctx)
+	link := redundancy.NewMainLink(m.serverID, m.view.State, s.member.Paths)
 	for _, loop := range []func(context.Context) error{
 		func(ctx context.Context) error {
 			m.disks.AwaitKeys(ctx, keys, m.view.State().Servers.Get(m.serverID))
@@ -159,7 +160,8 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 		func(ctx context.Context) error {
 			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)
 		},
-		s.newReporter(m).Run,
+		link.Run,
+		s.newReporter(m, link).Run,
 		func(ctx context.Context) error {
 			return s.candidate().Run(ctx, m.view, func(ctx context.Context) error { return s.lead(ctx, m) })
 		},

@@ -40,7 +40,7 @@ func TestFailoverTarget(t *testing.T) {
 	}
 
 	last := unpackedOn(home + target)
-	c.prints("server drain "+target+" --allow-downtime", "")
+	c.prints("server drain "+target+" --allow-downtime --yes", "")
 	if got := c.Running(c.S(1), "web-1", target); got != last {
 		t.Errorf("after the drain, the instance runs on %s instead of %s", got, last)
 	}

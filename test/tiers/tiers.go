@@ -56,7 +56,7 @@ var Long = []string{
 	// These tests run Ceph on several servers.
 	"TestStoreFailover", "TestStoreMembership",
 	// This test requires failover within the lease TTL, which a busy machine cannot guarantee.
-	"TestRedundantNetworks",
+	"TestRedundantNetworks", "TestRedundantOverlays",
 	// These slow tests would take CI past its time limit.
 	"TestBalance", "TestCheckpointFaults", "TestMixedVersionCluster", "TestMultipleDisks", "TestNetwork",
 	"TestBridgeOnHostNIC", "TestCheckpoints", "TestExamples", "TestSingleServerShutdown", "TestOldDataCarriesOver",

@@ -17,14 +17,18 @@ test("the key of an encrypted disk is shown and rotated", async ({ page }) => {
 
 test("the data address of a server is removed", async ({ page }) => {
   await page.goto("/servers/all/s2");
+  const dataAddress = () => /"dataAddress":\s*"([^"]+)"/.exec(argon("server", "show", "s2", "-o", "json"))?.[1];
+  expect(dataAddress()).toBeDefined();
   await perform(page, "Edit addresses", { "Data address": "none" });
-  await expect(() => expect(argon("server", "show", "s2", "-o", "json")).not.toContain("dataAddress")).toPass();
+  await expect.poll(dataAddress).toBeUndefined();
 });
 
 test("Ceph is deployed, and one of its shares is mounted on a server", async ({ page }) => {
   await page.goto("/storage/stores");
   await perform(page, "Create Ceph store", { Name: "big", Devices: `s1:${setting("DEVICE")}` });
-  await expect(() => argon("share", "create", "home", "--store", "big", "--size", "320MiB")).toPass();
+  await expect(() => argon("share", "create", "home", "--store", "big", "--size", "320MiB")).toPass({
+    timeout: 300_000,
+  });
   await link(page, "Shares").click();
   const input = { Server: "s1", "Path on the server": `${setting("TARGET")}/home` };
   await performOn(page, "home", "Mount on a server", input);

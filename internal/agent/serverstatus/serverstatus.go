@@ -37,10 +37,10 @@ type Reporter struct {
 	// Observe returns a server record that holds the current observations. It sets only the
 	// observed fields, which are the fields that this package's report function copies.
 	Observe func() (*argonv1.Server, error)
-	// PortsChanged, SpaceChanged and ProxyChanged trigger an immediate report.
-	PortsChanged, SpaceChanged, ProxyChanged <-chan struct{}
-	Peers                                    Peers
-	Log                                      *slog.Logger
+	// These channels trigger an immediate report.
+	PortsChanged, SpaceChanged, ProxyChanged, LinkChanged <-chan struct{}
+	Peers                                                 Peers
+	Log                                                   *slog.Logger
 
 	clockOffset atomic.Int64 // in nanoseconds
 }
@@ -64,6 +64,7 @@ func (r *Reporter) Run(ctx context.Context) error {
 		case <-r.PortsChanged:
 		case <-r.SpaceChanged:
 		case <-r.ProxyChanged:
+		case <-r.LinkChanged:
 		case <-ctx.Done():
 			return nil
 		}
@@ -113,7 +114,7 @@ func report(s, now *argonv1.Server) {
 	s.HostAddresses, s.HostRoutes = now.GetHostAddresses(), now.GetHostRoutes()
 	s.LinkMtu, s.FirewallConflicts = now.GetLinkMtu(), now.GetFirewallConflicts()
 	s.BusyPercent, s.ClockOffset = now.GetBusyPercent(), now.GetClockOffset()
-	s.Inventory, s.Proxy = now.GetInventory(), now.GetProxy()
+	s.Inventory, s.Proxy, s.MainNetworkDown = now.GetInventory(), now.GetProxy(), now.GetMainNetworkDown()
 	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }
 

@@ -4,4 +4,6 @@
 // Only the leader probes, so the failure of a switch causes one event regardless of the size of the
 // cluster. The results are informational. Package multipath fails connections over, and does not
 // depend on them.
+//
+// MainLink is each server's own verdict on its main link, from which the overlay networks choose their path.
 package redundancy

@@ -44,8 +44,7 @@ type Watcher struct {
 	ServerID string
 	// State returns the whole catalog.
 	State func() *catalog.State
-	// Probe is multipath.Monitor.Probe.
-	Probe func(ctx context.Context, address, other string, timeout time.Duration) multipath.Verdict
+	Probe probeFunc
 	Emit  func(*argonv1.Event)
 
 	mu sync.Mutex
@@ -93,20 +92,15 @@ func (w *Watcher) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// watches reports whether this server shares two networks with another one.
-func (w *Watcher) watches(st *catalog.State, serverID string) bool {
-	return serverID != w.ServerID && st.Servers.Get(serverID).GetDataAddress() != "" && st.Servers.Get(w.ServerID).GetDataAddress() != ""
-}
-
 // round probes every server that has a lease. A server without a conclusive verdict keeps its
 // previous one.
 func (w *Watcher) round(ctx context.Context, st *catalog.State, previous failures) failures {
 	failed := failures{}
 	maps.Copy(failed, previous)
-	maps.DeleteFunc(failed, func(id string, _ multipath.Verdict) bool { return !w.watches(st, id) })
+	maps.DeleteFunc(failed, func(id string, _ multipath.Verdict) bool { return !shareNetworks(st, w.ServerID, id) })
 	var ids []string
 	for id := range st.Leases.All() {
-		if w.watches(st, id) {
+		if shareNetworks(st, w.ServerID, id) {
 			ids = append(ids, id)
 		}
 	}
@@ -116,7 +110,7 @@ func (w *Watcher) round(ctx context.Context, st *catalog.State, previous failure
 			break
 		}
 		pause = batchInterval
-		for i, v := range w.probeAll(ctx, st, batch) {
+		for i, v := range w.Probe.all(ctx, st, batch, probeTimeout) {
 			if v == multipath.BothUp {
 				delete(failed, batch[i])
 			} else if v != multipath.Inconclusive {
@@ -127,19 +121,6 @@ func (w *Watcher) round(ctx context.Context, st *catalog.State, previous failure
 	return failed
 }
 
-// probeAll probes the API ports of the given servers concurrently.
-func (w *Watcher) probeAll(ctx context.Context, st *catalog.State, ids []string) []multipath.Verdict {
-	verdicts := make([]multipath.Verdict, len(ids))
-	var probes sync.WaitGroup
-	for i, id := range ids {
-		s := st.Servers.Get(id)
-		main, data := multipath.HostPort(s.GetAddress(), s.GetApiPort()), multipath.HostPort(s.GetDataAddress(), s.GetApiPort())
-		probes.Go(func() { verdicts[i] = w.Probe(ctx, main, data, probeTimeout) })
-	}
-	probes.Wait()
-	return verdicts
-}
-
 // changes returns at most one event about repairs and one about failures for each network.
 func (w *Watcher) changes(st *catalog.State, before, now failures) (events []*argonv1.Event) {
 	leader := st.Servers.Get(w.ServerID).GetMeta().GetName()
@@ -147,7 +128,7 @@ func (w *Watcher) changes(st *catalog.State, before, now failures) (events []*ar
 		for _, v := range slices.Sorted(maps.Keys(networks)) {
 			var names []string
 			for id := range from {
-				if from[id] == v && to[id] != v && w.watches(st, id) {
+				if from[id] == v && to[id] != v && shareNetworks(st, w.ServerID, id) {
 					names = append(names, st.Servers.Get(id).GetMeta().GetName())
 				}
 			}
@@ -171,4 +152,25 @@ func list(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), more)
 	}
 	return strings.Join(names, ", ")
+}
+
+// shareNetworks reports whether two different servers both have two networks.
+func shareNetworks(st *catalog.State, a, b string) bool {
+	return a != b && st.Servers.Get(a).GetDataAddress() != "" && st.Servers.Get(b).GetDataAddress() != ""
+}
+
+// probeFunc is the type of multipath.Monitor.Probe.
+type probeFunc func(ctx context.Context, address, other string, timeout time.Duration) multipath.Verdict
+
+// all probes the API ports of the given servers concurrently.
+func (probe probeFunc) all(ctx context.Context, st *catalog.State, ids []string, timeout time.Duration) []multipath.Verdict {
+	verdicts := make([]multipath.Verdict, len(ids))
+	var probes sync.WaitGroup
+	for i, id := range ids {
+		s := st.Servers.Get(id)
+		main, data := multipath.HostPort(s.GetAddress(), s.GetApiPort()), multipath.HostPort(s.GetDataAddress(), s.GetApiPort())
+		probes.Go(func() { verdicts[i] = probe(ctx, main, data, timeout) })
+	}
+	probes.Wait()
+	return verdicts
 }

@@ -67,7 +67,7 @@ func Apply(networks []layout.Network) error {
 			antiSpoof(c, table[nftables.TableFamilyBridge], networks),
 			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // Underlay is the same in every network.
 			closeStoragePorts(c, table[nftables.TableFamilyINet], networks[0].Underlay),
-			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay.Local),
+			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {
@@ -281,7 +281,7 @@ func bridgedNICs(networks []layout.Network) (free, managed []nftables.SetElement
 }
 
 // restrictTunnels accepts VXLAN packets only from the cluster's servers.
-func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, local netip.Addr) error {
+func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, u layout.Underlay) error {
 	of4, of6, err := addressSets(c, t, "servers", servers)
 	if err != nil {
 		return err
@@ -294,7 +294,7 @@ func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, 
 		join(not(port(layout.Port)), accept),
 		join(from(bridges), drop),
 	)
-	input.add(wrongDestination(local)...)
+	input.add(wrongDestination(u)...)
 	input.add(
 		join(family(nftables.TableFamilyIPv4), addressInSet(of4, 12, 4), accept),
 		join(family(nftables.TableFamilyIPv6), addressInSet(of6, 8, 16), accept),

@@ -86,9 +86,10 @@ func dropForgedFrames(c *nftables.Conn, t *nftables.Table, networks []layout.Net
 	bridgeChain(c, t, "from_vxlan_to_host", nftables.ChainHookInput).add(join(from(vxlans), drop))
 }
 
-// wrongDestination returns rules for an inet table that drop packets whose destination is not the
-// given address.
-func wrongDestination(local netip.Addr) []exprs {
+// wrongDestination returns rules for an inet table that drop packets whose destination is none of this server's tunnel
+// addresses.
+func wrongDestination(u layout.Underlay) []exprs {
+	local := u.Local
 	if !local.IsValid() {
 		return nil
 	}
@@ -96,10 +97,12 @@ func wrongDestination(local netip.Addr) []exprs {
 	if local.Is6() {
 		own, other, v = other, own, ipv6
 	}
-	return []exprs{
-		join(family(other), drop),
-		join(family(own), not(addressIs(local, packetField{networkHeader, v.destination, v.size})), drop),
+	destination := packetField{networkHeader, v.destination, v.size}
+	elsewhere := not(addressIs(local, destination))
+	if u.Fallback.IsValid() {
+		elsewhere = join(elsewhere, not(addressIs(u.Fallback, destination)))
 	}
+	return []exprs{join(family(other), drop), join(family(own), elsewhere, drop)}
 }
 
 func bridgeChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftables.ChainHook) rules {

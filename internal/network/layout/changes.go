@@ -32,6 +32,7 @@ func ChangedBy(list []Network, serverID string, was, is *catalogv1.Machine) bool
 // server's addresses, ports and public key matter, because other servers use them.
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
+		was.GetMainNetworkDown() != is.GetMainNetworkDown() ||
 		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
 }
 
@@ -136,7 +137,7 @@ func (n *Network) updatePeers(st *catalog.State, serverID string, changes []Chan
 	for id, other := range concerned {
 		n.Peers = slices.DeleteFunc(n.Peers, func(p Peer) bool { return p.Inner == InnerAddress(id) })
 		for m := range st.MachinesOn(id) {
-			if p, ok := peer(st, id); ok && other && len(interfaces(m, n.ID)) > 0 {
+			if p, ok := peer(st, serverID, id); ok && other && len(interfaces(m, n.ID)) > 0 {
 				n.Peers = append(n.Peers, p)
 				break
 			}

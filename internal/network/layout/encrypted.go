@@ -116,12 +116,11 @@ func tunnelEndpoint(st *catalog.State, networkID, fromID, toID string) netip.Add
 	if s != nil && st.Networks.Get(networkID).GetSpec().GetOverlay().GetEncrypted() {
 		return InnerAddress(toID)
 	}
-	local, _ := netip.ParseAddr(st.Servers.Get(fromID).GetAddress()) // a host name means IPv4
-	remote, _ := netip.ParseAddr(s.GetAddress())
-	if remote.Unmap().Is6() != local.Unmap().Is6() {
-		return netip.Addr{}
+	from := st.Servers.Get(fromID)
+	if remote := remoteAddress(from, s); remote.Is6() == parseAddress(from.GetAddress()).Is6() { // a host name means IPv4
+		return remote
 	}
-	return remote.Unmap()
+	return netip.Addr{}
 }
 
 // peers returns the other servers that have machines in an encrypted network, or are about to
@@ -134,7 +133,7 @@ func peers(st *catalog.State, serverID string, n *catalogv1.Network) []Peer {
 	seen := map[string]bool{serverID: true}
 	for m := range st.MachinesIn(n.GetMeta().GetId()) {
 		for _, id := range serversOf(m) {
-			if p, ok := peer(st, id); ok && !seen[id] {
+			if p, ok := peer(st, serverID, id); ok && !seen[id] {
 				list = append(list, p)
 			}
 			seen[id] = true
@@ -150,11 +149,10 @@ func serversOf(m *catalogv1.Machine) []string {
 	return slices.DeleteFunc(list, func(id string) bool { return id == "" })
 }
 
-func peer(st *catalog.State, id string) (Peer, bool) {
+func peer(st *catalog.State, fromID, id string) (Peer, bool) {
 	s := st.Servers.Get(id)
-	address, err := netip.ParseAddr(s.GetAddress())
-	key := s.GetEncryption().GetPublicKey()
-	return Peer{Key: key, Address: address.Unmap(), Inner: InnerAddress(id)}, err == nil && key != ""
+	address, key := remoteAddress(st.Servers.Get(fromID), s), s.GetEncryption().GetPublicKey()
+	return Peer{Key: key, Address: address, Inner: InnerAddress(id)}, address.IsValid() && key != ""
 }
 
 func comparePeers(a, b Peer) int {

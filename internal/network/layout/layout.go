@@ -216,14 +216,23 @@ func complete(st *catalog.State, serverID string, list []Network) []Network {
 	return list
 }
 
+// otherServers returns the main addresses of the other servers, followed by their fallback addresses.
 func otherServers(st *catalog.State, serverID string) (list []netip.Addr) {
-	for s := range st.Servers.Values() {
-		if a, err := netip.ParseAddr(s.GetAddress()); err == nil && s.GetMeta().GetId() != serverID {
-			list = append(list, a.Unmap())
+	var main, fallback []netip.Addr
+	for id, s := range st.Servers.All() {
+		if id != serverID {
+			main, fallback = append(main, parseAddress(s.GetAddress())), append(fallback, fallbackAddress(s))
 		}
 	}
-	slices.SortFunc(list, netip.Addr.Compare)
-	return slices.Compact(list)
+	slices.SortFunc(main, netip.Addr.Compare)
+	slices.SortFunc(fallback, netip.Addr.Compare)
+	seen := map[netip.Addr]bool{{}: true}
+	for _, a := range slices.Concat(main, fallback) {
+		if !seen[a] {
+			list, seen[a] = append(list, a), true
+		}
+	}
+	return list
 }
 
 func network(st *catalog.State, serverID string, n *catalogv1.Network) Network {

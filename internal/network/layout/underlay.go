@@ -19,6 +19,10 @@ const RelayPort = 7447
 type Underlay struct {
 	// Local is the address that other servers send VXLAN packets to.
 	Local netip.Addr
+	// Fallback is the address that they use while a main network is down, or zero.
+	Fallback netip.Addr `json:",omitzero"`
+	// Rerouted is true while this server sends tunnel traffic to any other server's fallback address.
+	Rerouted bool `json:",omitempty"`
 	// Addresses are the addresses that any server listens on, sorted.
 	Addresses []netip.Addr
 	// Ports are the cluster TCP ports of all servers, sorted.
@@ -34,10 +38,13 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 		u.Ports = append(u.Ports, port)
 	}
 	u.Ports = append(u.Ports, driver.Deployed(st).Ports()...)
+	own := st.Servers.Get(serverID)
+	u.Local, u.Fallback = parseAddress(own.GetAddress()), fallbackAddress(own)
 	for s := range st.Servers.Values() {
+		u.Rerouted = u.Rerouted || isRerouted(own, s)
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
-			if a, err := netip.ParseAddr(text); err == nil {
-				u.Addresses = append(u.Addresses, a.Unmap().WithZone(""))
+			if a := parseAddress(text); a.IsValid() {
+				u.Addresses = append(u.Addresses, a)
 			}
 		}
 		for _, port := range configuredPorts(s) {
@@ -49,11 +56,38 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	if a, err := netip.ParseAddr(st.Cluster.GetSettings().GetConsoleIp()); err == nil {
 		u.Addresses = append(u.Addresses, a)
 	}
-	local, _ := netip.ParseAddr(st.Servers.Get(serverID).GetAddress()) // zero for a host name
 	slices.SortFunc(u.Addresses, netip.Addr.Compare)
 	slices.Sort(u.Ports)
-	u.Local, u.Addresses, u.Ports = local.Unmap().WithZone(""), slices.Compact(u.Addresses), slices.Compact(u.Ports)
+	u.Addresses, u.Ports = slices.Compact(u.Addresses), slices.Compact(u.Ports)
 	return u
+}
+
+// parseAddress returns the zero address for a host name.
+func parseAddress(text string) netip.Addr {
+	a, _ := netip.ParseAddr(text)
+	return a.Unmap().WithZone("")
+}
+
+// fallbackAddress returns a server's data address if tunnels can use it, and otherwise the zero address. One VXLAN device serves
+// only one address family.
+func fallbackAddress(s *argonv1.Server) netip.Addr {
+	if data := parseAddress(s.GetDataAddress()); data.BitLen() == parseAddress(s.GetAddress()).BitLen() {
+		return data
+	}
+	return netip.Addr{}
+}
+
+// isRerouted reports whether the tunnels between two servers use the data network. Both servers reach the same verdict.
+func isRerouted(a, b *argonv1.Server) bool {
+	return (a.GetMainNetworkDown() || b.GetMainNetworkDown()) && fallbackAddress(a).IsValid() && fallbackAddress(b).IsValid()
+}
+
+// remoteAddress returns the address to which one server sends its tunnel traffic for another.
+func remoteAddress(from, to *argonv1.Server) netip.Addr {
+	if isRerouted(from, to) {
+		return fallbackAddress(to)
+	}
+	return parseAddress(to.GetAddress())
 }
 
 // IsClusterPort reports whether a TCP endpoint is one on which a server listens for other servers
