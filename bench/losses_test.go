@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,6 +20,8 @@ import (
 var (
 	losses  = flag.String("losses", "", "comma-separated failure kinds to measure; empty means all")
 	leaders = flag.Bool("leaders", false, "make the failing server the etcd leader instead of a follower")
+
+	traceFailovers = flag.Bool("trace-failovers", false, "print the surviving servers' logs for each failover")
 )
 
 // loss describes how to fail a server, or only its guests, and how to restore it.
@@ -80,6 +85,28 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 	return false
 }
 
+// logLine matches the time and the message of a line in a server's log.
+var logLine = regexp.MustCompile(`(?m)^time=(\S+) level=\S+ msg=(.{0,110})`)
+
+// trace returns what the other servers have logged since a failure, with the time of each line, if -trace-failovers is set.
+func trace(b *testing.B, c *harness.Cluster, failed *devcluster.Server, since time.Time) string {
+	var lines []string
+	for _, s := range c.Servers() {
+		if !*traceFailovers || s == failed {
+			continue
+		}
+		log, err := os.ReadFile(s.LogPath())
+		must(b, err)
+		for _, match := range logLine.FindAllStringSubmatch(string(log), -1) {
+			if at, _ := time.Parse(time.RFC3339Nano, match[1]); at.After(since) {
+				lines = append(lines, fmt.Sprintf("\n%6.3f s  %s  %s", at.Sub(since).Seconds(), s.Name, match[2]))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "")
+}
+
 // BenchmarkLosses fails the server that runs a machine, and measures the time until QEMU runs on
 // another server. The -rounds flag sets the number of repetitions for each kind of failure.
 //
@@ -89,6 +116,9 @@ func runsElsewhere(b *testing.B, c *harness.Cluster, home *devcluster.Server) bo
 func BenchmarkLosses(b *testing.B) {
 	harness.NeedRoot(b)
 	c := harness.Up(b, devcluster.Options{Servers: 3, Netns: true, Disk: 2 << 30})
+	if *lease != 0 {
+		c.Argon(c.S(1), "cluster", "set", "--lease", lease.String())
+	}
 	s := c.S(1)
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(b))
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "128MiB", "--replicas", "3")
@@ -117,8 +147,9 @@ func BenchmarkLosses(b *testing.B) {
 				next := waitForGuest(b, c, func(s *devcluster.Server, pid int) bool {
 					return (s != home || kind.sameServerOK) && !slices.Contains(before, pid)
 				})
-				elsewhere = append(elsewhere, time.Since(lost))
-				b.Logf("%s failed: restarted on %s after %.2f s", home.Name, next.Name, time.Since(lost).Seconds())
+				took := time.Since(lost)
+				elsewhere = append(elsewhere, took)
+				b.Logf("%s failed: restarted on %s after %.2f s%s", home.Name, next.Name, took.Seconds(), trace(b, c, home, lost))
 				must(b, kind.restore(b.Context(), c, home))
 				c.Running(next, "m")
 				c.Healthy(next, "m")

@@ -25,7 +25,7 @@ var (
 	largest  = flag.Int("largest", 5000, "number of servers in the largest cluster that BenchmarkScale and BenchmarkCluster simulate")
 	level    = flag.Int("level", int(slog.LevelError), "slog level of BenchmarkCluster; 0 logs everything except debug messages")
 	steps    = flag.String("steps", "rest,leader,loss,rack,restart,join,real", "steps of BenchmarkCluster; also available are stall and, with several voters, faults")
-	lease    = flag.Duration("lease", 0, "lease TTL in BenchmarkCluster; 0 means the default TTL, or 6s above 1,000 servers")
+	lease    = flag.Duration("lease", 0, "lease TTL in BenchmarkCluster and BenchmarkLosses; 0 means the default TTL, or 6s above 1,000 servers")
 	voters   = flag.Int("voters", 1, "number of voters in BenchmarkCluster")
 	confine  = flag.Bool("confined", false, "run the workloads of BenchmarkCluster and BenchmarkFailover on servers without the vote role")
 	unshared = flag.Bool("unshared", false, "give each server of BenchmarkCluster its own connections, as confined servers have")

@@ -55,7 +55,7 @@ func TestDataAddress(t *testing.T) {
 	if out := c.Argon(s, "server", "show", other.Name); !strings.Contains(out, other.DataAddress) {
 		t.Errorf("server show does not contain %s:\n%s", other.DataAddress, out)
 	}
-	replaceDaemon(c, other, func(*devcluster.Server) error {
+	c.ReplaceDaemon(other, func(*devcluster.Server) error {
 		c.Argon(s, "server", "set", other.Name, "--data-address", "none")
 		return nil
 	})

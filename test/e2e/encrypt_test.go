@@ -46,8 +46,8 @@ func TestEncryptedNetwork(t *testing.T) {
 		web.Expect(mark + " 30")
 	}
 	arrives("7", "arrives")
-	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Reload() })
-	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Daemon) })
+	c.ReplaceDaemon(other, func(s *devcluster.Server) error { return s.Reload() })
+	c.ReplaceDaemon(other, func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Daemon) })
 	web = c.Console(s, "web")
 	arrives("7", "goes on")
 	if sawPlaintext() {

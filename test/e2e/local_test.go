@@ -32,7 +32,7 @@ func TestLocalVolume(t *testing.T) {
 	if out := c.ArgonFails(home, "machine", "migrate", machine); !strings.Contains(out, "scratch is local to server "+home.Name) {
 		t.Errorf("migrating a machine with a local volume: %s", out)
 	}
-	replaceDaemon(c, home, (*devcluster.Server).Reload) // the old daemon keeps responding briefly
+	c.ReplaceDaemon(home, (*devcluster.Server).Reload) // the old daemon keeps responding briefly
 	con = c.Console(home, machine)
 	con.Send("echo 3 > /proc/sys/vm/drop_caches; head -n 1 /dev/vdb\n")
 	con.Expect("stays here\r\n")

@@ -54,7 +54,7 @@ func TestMigrate(t *testing.T) {
 		awaitSingleGuest(c)
 		// Restart a daemon, so that the next migration overlaps with the resync of the replica on
 		// that daemon's server.
-		replaceDaemon(c, c.S(n%3+1), func(s *devcluster.Server) error { return s.Reload() })
+		c.ReplaceDaemon(c.S(n%3+1), func(s *devcluster.Server) error { return s.Reload() })
 	}
 	c.Healthy(home, machine)
 	con = c.Console(c.Other(home.Name), machine)

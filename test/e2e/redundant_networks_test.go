@@ -29,7 +29,7 @@ func TestRedundantNetworks(t *testing.T) {
 	c.Eventually("the server has a confined certificate", func() bool {
 		return strings.Contains(logOf(t, worker), "renewed server certificate")
 	})
-	replaceDaemon(c, worker, (*devcluster.Server).Reload)
+	c.ReplaceDaemon(worker, (*devcluster.Server).Reload)
 	c.Argon(s, "volume", "create", "data", "--size", "64MiB", "--replicas", "3")
 	disk := connectVolume(c, s, "data")
 	defer disk.disconnect()
@@ -79,13 +79,13 @@ func TestRedundantNetworks(t *testing.T) {
 	}
 
 	// Two of the three voters get their data addresses late. Without them there would be no quorum.
-	replaceDaemon(c, c.S(2), func(late *devcluster.Server) error {
+	c.ReplaceDaemon(c.S(2), func(late *devcluster.Server) error {
 		must(t, late.AssignDataAddress(ctx, false))
 		return late.Reload()
 	})
 	must(t, c.S(2).AssignDataAddress(ctx, true))
 	for _, address := range []string{"none", c.S(3).DataAddress} {
-		replaceDaemon(c, c.S(3), func(changed *devcluster.Server) error {
+		c.ReplaceDaemon(c.S(3), func(changed *devcluster.Server) error {
 			c.Argon(s, "server", "set", changed.Name, "--data-address", address)
 			return nil
 		})
@@ -96,7 +96,7 @@ func TestRedundantNetworks(t *testing.T) {
 	// A daemon that starts during an outage finds the catalog through the addresses that it saved.
 	must(t, c.SetMainSwitch(ctx, false))
 	for _, one := range []*devcluster.Server{c.S(2), worker} {
-		replaceDaemon(c, one, (*devcluster.Server).Reload)
+		c.ReplaceDaemon(one, (*devcluster.Server).Reload)
 	}
 	checkLeasesHeld(c, "restarts without the main network", leaseMargins(c))
 }

@@ -34,7 +34,7 @@ func TestRollingDaemonRestart(t *testing.T) {
 	} {
 		for _, s := range c.Servers() {
 			c.Healthy(other, machine)
-			replaceDaemon(c, s, restart)
+			c.ReplaceDaemon(s, restart)
 			awaitCount(c, w, 10)
 			r, _ := w.Last()
 			t.Logf("%s, %s: the longest stall so far is %v", s.Name, how, r.Stall)
@@ -53,22 +53,4 @@ func TestRollingDaemonRestart(t *testing.T) {
 	con.Send("echo $((6 * 7)) is what it says\n")
 	con.Expect("42 is what it says")
 	c.Healthy(other, machine)
-}
-
-// replaceDaemon calls restart and waits until a new daemon is ready.
-func replaceDaemon(c *harness.Cluster, s *devcluster.Server, restart func(*devcluster.Server) error) {
-	c.T.Helper()
-	before, err := s.PIDs(devcluster.Daemon)
-	must(c.T, err)
-	began := time.Now()
-	must(c.T, restart(s))
-	c.Eventually("a new daemon is ready on "+s.Name, func() bool {
-		now, err := s.PIDs(devcluster.Daemon)
-		if err != nil || len(now) != 1 || slices.Equal(now, before) {
-			return false
-		}
-		res, err := c.Status(s)
-		return err == nil && res.GetState() == argonv1.ClusterState_CLUSTER_STATE_READY
-	})
-	c.T.Logf("%s: new daemon ready after %v", s.Name, time.Since(began).Round(time.Millisecond))
 }

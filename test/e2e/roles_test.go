@@ -22,7 +22,7 @@ func TestNonVotingServer(t *testing.T) {
 	c.Eventually("the server has a confined certificate", func() bool {
 		return strings.Contains(logOf(t, worker), "renewed server certificate")
 	})
-	replaceDaemon(c, worker, (*devcluster.Server).Reload)
+	c.ReplaceDaemon(worker, (*devcluster.Server).Reload)
 	refusals := func() (all []string) {
 		for _, voter := range c.Servers()[:3] {
 			for line := range strings.Lines(logOf(t, voter)) {

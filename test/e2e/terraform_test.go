@@ -324,7 +324,7 @@ func TestTerraformUpgrade(t *testing.T) {
 
 	install(t, harness.Binary(t), path)
 	for _, s := range f.Servers() {
-		replaceDaemon(f.Cluster, s, (*devcluster.Server).Reload)
+		f.ReplaceDaemon(s, (*devcluster.Server).Reload)
 	}
 	f.Eventually("the upgrade is finished", func() bool {
 		_, err := f.S(1).Exec(t.Context(), "upgrade", "finish")

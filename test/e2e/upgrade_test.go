@@ -29,7 +29,7 @@ func TestMixedVersionCluster(t *testing.T) {
 	awaitCount(c, w, 5)
 
 	install(t, now, path) // the supervisors keep running the old version
-	replaceDaemon(c, other, func(s *devcluster.Server) error { return s.Reload() })
+	c.ReplaceDaemon(other, func(s *devcluster.Server) error { return s.Reload() })
 	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
 
@@ -40,7 +40,7 @@ func TestMixedVersionCluster(t *testing.T) {
 	c.Healthy(other, machine)
 
 	install(t, before, path)
-	replaceDaemon(c, home, func(s *devcluster.Server) error { return s.Reload() })
+	c.ReplaceDaemon(home, func(s *devcluster.Server) error { return s.Reload() })
 	awaitCount(c, w, 5)
 	c.Healthy(other, machine)
 	awaitSingleGuest(c)
@@ -54,7 +54,7 @@ func TestMixedVersionCluster(t *testing.T) {
 	}
 	install(t, now, path)
 	for _, s := range c.Servers() {
-		replaceDaemon(c, s, (*devcluster.Server).Reload)
+		c.ReplaceDaemon(s, (*devcluster.Server).Reload)
 	}
 	c.Eventually("the upgrade is finished", func() bool { return finish() == nil })
 	c.Argon(home, "machine", "migrate", machine)
@@ -121,7 +121,7 @@ func TestOldDataCarriesOver(t *testing.T) {
 
 	install(t, harness.Binary(t), path)
 	for _, s := range c.Servers() {
-		replaceDaemon(c.Cluster, s, (*devcluster.Server).Reload)
+		c.ReplaceDaemon(s, (*devcluster.Server).Reload)
 	}
 	check(c)
 	c.do("upgrade finish")

@@ -70,7 +70,7 @@ func TestWebRecovery(t *testing.T) {
 	c := harness.Up(t, devcluster.Options{Servers: 1, Binary: path})
 	s := c.S(1)
 	install(t, harness.Binary(t), path)
-	replaceDaemon(c, s, (*devcluster.Server).Reload)
+	c.ReplaceDaemon(s, (*devcluster.Server).Reload)
 	c.Argon(s, "cluster", "backup", catalog)
 	c.Argon(s, "volume", "create", "later", "--size", "16MiB", "--replicas", "1")
 	c.Healthy(s, "later")

@@ -65,7 +65,7 @@ type Options struct {
 
 // These constants limit the values in Options.
 const (
-	MaxServers = 32
+	MaxServers = 128
 	maxDirLen  = 39
 )
 
