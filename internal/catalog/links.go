@@ -476,52 +476,6 @@ func (st *State) Voters() (list []*argonv1.Server) {
 	return list
 }
 
-// ImagesToRun returns the IDs of the images that a server needs in order to run a workload: the
-// current and next image of a container, or the kernel and the initrd of a machine.
-func (st *State) ImagesToRun(m *catalogv1.Machine) (ids []string) {
-	if id := m.GetSpec().GetContainer().GetImageId(); id != "" {
-		ids = append(ids, id)
-	}
-	if id := nextImage(m); id != "" {
-		ids = append(ids, id)
-	}
-	for _, name := range record.BootImages(m) {
-		if i := NamedIn(&st.Images, m.GetMeta().GetProject(), name); i != nil {
-			ids = append(ids, i.GetMeta().GetId())
-		}
-	}
-	return ids
-}
-
-// nextImage returns the ID of the image to which a running instance is about to be updated, or "".
-func nextImage(m *catalogv1.Machine) string {
-	if !record.HasGuest(m) {
-		return ""
-	}
-	return m.GetInstanceOf().GetNextImageId()
-}
-
-// ImagesNeededOn returns the IDs of the images of the workloads that run on a server, that last ran there, or that would fail
-// over to it. The value is true for an image that is needed now, and not only in advance.
-func (st *State) ImagesNeededOn(serverID string) map[string]bool {
-	ids := map[string]bool{}
-	for _, link := range []string{toFailoverTarget(serverID), toLast(serverID), toServer(serverID)} {
-		for m := range st.Machines.Linked(link) {
-			for _, id := range st.ImagesToRun(m) {
-				ids[id] = link == toServer(serverID)
-			}
-		}
-	}
-	return ids
-}
-
-// IsPrepared reports whether a workload's failover target has all of the workload's images.
-func (st *State) IsPrepared(m *catalogv1.Machine) bool {
-	return !slices.ContainsFunc(st.ImagesToRun(m), func(id string) bool {
-		return !slices.Contains(m.GetFailoverTarget().GetReadyImageIds(), id)
-	})
-}
-
 func backupJobLinks(j *argonv1.BackupJob) []string {
 	if j.GetState() != record.JobRunning {
 		return nameLinks(j)

@@ -56,12 +56,10 @@ func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
 }
 
 // awaitsTarget reports whether a running workload must stay on its drained server, until its target has prepared the images.
+// A server that is shutting down cannot wait.
 func (p *Planner) awaitsTarget(m *catalogv1.Machine) bool {
-	if !record.HasGuest(m) {
-		return false
-	}
 	drain := p.st.Servers.Get(m.GetAssignment().GetServerId()).GetDrain()
-	if drain != nil && p.due(drain.GetSince(), prepareTimeout) {
+	if !record.HasGuest(m) || drain == nil || drain.GetLeaving() || p.due(drain.GetSince(), prepareTimeout) {
 		return false
 	}
 	target := m.GetFailoverTarget()

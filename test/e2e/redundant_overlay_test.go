@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +41,9 @@ func TestRedundantOverlays(t *testing.T) {
 			return c.S(2).Heal(ctx)
 		}
 		return c.S(2).Cut(ctx)
+	}
+	for _, s := range c.Servers() {
+		must(t, s.InNetwork(func() error { return os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("1"), 0) }))
 	}
 	talks("at first")
 	for name, set := range map[string]func(context.Context, bool) error{"the main switch": c.SetMainSwitch, "a main link": setLink} {

@@ -106,13 +106,13 @@ func (p *Pass) planTargetReport(m *catalogv1.Machine) {
 	rc, id := p.rc, m.GetMeta().GetId()
 	target := &catalogv1.FailoverTarget{ServerId: rc.ServerID}
 	for _, imageID := range p.plan.State.ImagesToRun(m) {
-		if waitReason, err := p.Preparation(imageID); err != nil {
-			target.Error = fieldlimit.Truncate(err.Error())
-		} else if waitReason == "" {
+		if waitReason, _ := p.Preparation(imageID); waitReason == "" {
 			target.ReadyImageIds = append(target.ReadyImageIds, imageID)
+		} else if _, err := p.plan.Failure(jobKey(imageID)); err != nil {
+			target.Error = fieldlimit.Truncate(err.Error())
 		}
 	}
-	if proto.Equal(target, m.GetFailoverTarget()) {
+	if proto.Equal(p.plan.State.TargetAfter(m, target), m.GetFailoverTarget()) {
 		return
 	}
 	p.plan.Add("target/"+id, reconcile.Job{Step: "report", Run: func(ctx context.Context) error {
@@ -122,10 +122,11 @@ func (p *Pass) planTargetReport(m *catalogv1.Machine) {
 
 func (rc *Reconciler) reportTarget(ctx context.Context, machineID string, target *catalogv1.FailoverTarget) error {
 	_, err := rc.Store.Machines.Update(ctx, machineID, func(m *catalogv1.Machine) error {
-		if m.GetFailoverTarget().GetServerId() != rc.ServerID || proto.Equal(m.GetFailoverTarget(), target) {
+		next := rc.View.State().TargetAfter(m, target)
+		if next.GetServerId() != rc.ServerID || proto.Equal(m.GetFailoverTarget(), next) {
 			return reconcile.ErrStale
 		}
-		m.FailoverTarget = target
+		m.FailoverTarget = next
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {

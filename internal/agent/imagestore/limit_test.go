@@ -18,11 +18,15 @@ func TestUnpackImageObeysSetting(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := filepath.Join(t.TempDir(), "image")
-	_, err := unpackImage(t.Context(), files, dir, t.TempDir(), &argonv1.Settings{MaxUnpackedImageBytes: 1 << 20})
+	settings := &argonv1.Settings{MaxUnpackedImageBytes: 1 << 20}
+	apps := Apps{spool: t.TempDir(), settings: func() *argonv1.Settings { return settings }}
+	_, err := apps.unpackImage(t.Context(), files, dir, nil)
 	if !errors.Is(err, rootfs.ErrTooLarge) || !errors.Is(err, image.ErrUnpackLimit) || !strings.Contains(err.Error(), "max-unpacked-image setting") {
 		t.Errorf("got %v, want ErrTooLarge and the name of the setting", err)
 	}
-	if _, err := unpackImage(t.Context(), files, dir, t.TempDir(), nil); err != nil {
-		t.Errorf("with the default limit: %v", err)
+	settings = nil
+	var reported int64
+	if _, err := apps.unpackImage(t.Context(), files, dir, func(n int64) { reported = n }); err != nil || reported < 2<<20 {
+		t.Errorf("with the default limit: %v after a progress of %d bytes", err, reported)
 	}
 }

@@ -161,7 +161,7 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *catalogv1.Checkpo
 		}
 		c.State, c.ServerId, c.Epoch = cpTaking, cp.ServerID, m.GetAssignment().GetEpoch()
 		c.Machine = proto.CloneOf(m)
-		c.Machine.Status = nil
+		c.Machine.Status, c.Machine.FailoverTarget = nil, nil
 		return nil
 	})
 	if errors.Is(err, catalog.ErrNotFound) {

@@ -42,9 +42,9 @@ func (c checker) machine(was, is, next *catalogv1.Machine) error {
 	if is.GetSpec() == nil || is.GetRun() == nil || is.GetAssignment() == nil || is.GetStatus() == nil {
 		return denied("remove a part of the record (the machine's spec, run state, assignment or status)")
 	}
-	isTarget := was.GetFailoverTarget().GetServerId() == c.caller && is.GetFailoverTarget().GetServerId() == c.caller
+	isTarget := was.GetFailoverTarget().GetServerId() == c.caller && !proto.Equal(was.GetFailoverTarget(), is.GetFailoverTarget())
 	if isTarget {
-		next.FailoverTarget = is.GetFailoverTarget()
+		next.FailoverTarget = c.st.TargetAfter(was, is.GetFailoverTarget())
 		if err := checkReport(is.GetFailoverTarget(), maxPart); err != nil {
 			return err
 		}
@@ -275,7 +275,7 @@ func sameConfiguration(saved, current *catalogv1.Machine) bool {
 		return false
 	}
 	want := proto.CloneOf(current)
-	want.Status, want.Meta.Revision = nil, saved.GetMeta().GetRevision()
+	want.Status, want.FailoverTarget, want.Meta.Revision = nil, saved.GetFailoverTarget(), saved.GetMeta().GetRevision()
 	return proto.Equal(saved, want)
 }
 

@@ -281,7 +281,7 @@ func TestUpdateKeepsImageSource(t *testing.T) {
 func TestFailoverTargetReportsOnlyItsImages(t *testing.T) {
 	st := fixture()
 	other := st.Machines.Get("m-other")
-	other.Spec.Container = &argonv1.Container{Environment: []string{"PASSWORD=secret"}}
+	other.Spec.Container = &argonv1.Container{ImageId: "base", Environment: []string{"PASSWORD=secret"}}
 	report := func(m *catalogv1.Machine) {
 		m.FailoverTarget = &catalogv1.FailoverTarget{ServerId: "me", ReadyImageIds: []string{"base"}}
 	}
@@ -293,7 +293,10 @@ func TestFailoverTargetReportsOnlyItsImages(t *testing.T) {
 	if err != nil || !proto.Equal(changed[0].(*catalogv1.Machine).GetSpec(), other.GetSpec()) {
 		t.Errorf("the report gave %v, %v; want the unchanged spec", changed, err)
 	}
+	other.FailoverTarget.Error = "first"
 	for name, change := range map[string]func(*catalogv1.Machine){
+		"error":      func(m *catalogv1.Machine) { m.FailoverTarget.Error = "second" },
+		"images":     func(m *catalogv1.Machine) { m.FailoverTarget.ReadyImageIds = []string{"unused"} },
 		"status":     func(m *catalogv1.Machine) { m.Status.Reason = "x" },
 		"assignment": func(m *catalogv1.Machine) { m.Assignment.ServerId = "me" },
 		"spec":       func(m *catalogv1.Machine) { m.Spec.Container.Environment = []string{"A=b"} },

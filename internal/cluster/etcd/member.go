@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 
@@ -26,6 +27,8 @@ type Member struct {
 	id   uint64
 	// trusted lists the IDs of the CAs that etcd was started with.
 	trusted []string
+	// serving equals etcd, except that it is nil while etcd stops. Lease renewals read it, because a restart holds mu for seconds.
+	serving atomic.Pointer[Server]
 }
 
 // Init prepares a zero Member for use. data is its data directory, or empty if that is not known yet.
@@ -58,6 +61,7 @@ func (s *Member) startLocked(ctx context.Context, c Config) error {
 		return err
 	}
 	s.data, s.etcd, s.id, s.trusted = c.Data, e, e.ID(), trusted
+	s.serving.Store(e)
 	return nil
 }
 
@@ -71,6 +75,7 @@ func (s *Member) Stop() {
 // stopLocked stops etcd. The caller holds s.mu.
 func (s *Member) stopLocked() {
 	if s.etcd != nil {
+		s.serving.Store(nil)
 		s.etcd.close()
 		s.etcd = nil
 	}
@@ -154,25 +159,22 @@ func (s *Member) ID() (id uint64, failed bool) {
 
 // Leading returns this server's etcd if it is the Raft leader, and nil otherwise.
 func (s *Member) Leading() *Server {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.etcd == nil || !s.etcd.isLeader() {
-		return nil
+	if e := s.serving.Load(); e != nil && e.isLeader() {
+		return e
 	}
-	return s.etcd
+	return nil
 }
 
 // Term returns the Raft term if this server's etcd member is the Raft leader, and 0 otherwise. The
 // returned channel is closed when the Raft leader changes. The channel is nil if etcd is not
 // running.
 func (s *Member) Term() (term uint64, elected <-chan struct{}) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.etcd == nil {
+	e := s.serving.Load()
+	if e == nil {
 		return 0, nil
 	}
-	if elected = s.etcd.Embedded.Server.LeaderChangedNotify(); s.etcd.isLeader() {
-		term = s.etcd.Embedded.Server.Term()
+	if elected = e.Embedded.Server.LeaderChangedNotify(); e.isLeader() {
+		term = e.Embedded.Server.Term()
 	}
 	return term, elected
 }

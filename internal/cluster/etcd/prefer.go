@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/balancer"
@@ -15,8 +16,19 @@ import (
 // that has lost power looks healthy until it is used. In plain rotation, one of the requests of a takeover would therefore wait
 // for silenceWatch. Lease renewals have moved on to a live voter long before.
 
-// lastHeard holds the address of the voter that has sent data most recently, or nil after a failure.
-type lastHeard struct{ atomic.Pointer[string] }
+// avoidTime is how long a voter is not preferred after a request to it has failed. Its refusals are data too.
+const avoidTime = time.Second
+
+// lastHeard holds the address of the voter that has sent data most recently. The zero value prefers none.
+type lastHeard struct {
+	atomic.Pointer[string]
+	failed atomic.Pointer[failure]
+}
+
+type failure struct {
+	address string
+	at      time.Time
+}
 
 // preferenceKey is the context key of the address to which a request should go.
 type preferenceKey struct{}
@@ -25,12 +37,13 @@ type preferenceKey struct{}
 func (h *lastHeard) prefer(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	if address := h.Load(); address != nil {
-		ctx = context.WithValue(ctx, preferenceKey{}, *address)
+	address := h.Load()
+	if f := h.failed.Load(); address == nil || f != nil && f.address == *address && time.Since(f.at) < avoidTime {
+		return invoke(ctx, method, req, reply, cc, opts...)
 	}
-	err := invoke(ctx, method, req, reply, cc, opts...)
+	err := invoke(context.WithValue(ctx, preferenceKey{}, *address), method, req, reply, cc, opts...)
 	if err != nil {
-		h.Store(nil)
+		h.failed.Store(&failure{*address, time.Now()})
 	}
 	return err
 }

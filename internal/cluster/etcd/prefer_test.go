@@ -3,6 +3,7 @@ package etcd
 import (
 	"net"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -51,7 +52,8 @@ func TestRequestsGoToTheVoterHeardLast(t *testing.T) {
 			t.Fatalf("a request went to %s, want %s", got, preferred)
 		}
 	}
-	if call("") == call("") {
+	heard.failed.Load().at = time.Now().Add(time.Hour) // The test must not depend on its speed.
+	if first := call(""); first == call("") {
 		t.Error("the requests do not rotate after a failure")
 	}
 }

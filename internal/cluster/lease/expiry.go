@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -54,20 +53,18 @@ func (e *Expirer) Predecessor() (serverID string, ago time.Duration) {
 func (e *Expirer) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := e.Member.Term()
-		if changed == nil { // This server is not a voter now.
-			_ = backoff.Sleep(ctx, backoff.UntilNextTick(time.Second))
-			continue
+		if leader := e.Member.Leadership(); leader != nil {
+			leader.Run(ctx, func(ctx context.Context) { e.lead(ctx, leader) })
 		}
-		term, end := loop.UntilClosed(ctx, changed)
-		if leader := e.Member.Leading(); leader != nil {
-			e.lead(term, leader)
+		select {
+		case <-changed:
+		case <-time.After(backoff.UntilNextTick(time.Second)): // A member that starts or stops closes no channel.
+		case <-ctx.Done():
 		}
-		_ = backoff.Sleep(term, time.Second) // A member that restarts does not close the channel.
-		end()
 	}
 }
 
-func (e *Expirer) lead(ctx context.Context, leader *etcd.Server) {
+func (e *Expirer) lead(ctx context.Context, leader *etcd.Leadership) {
 	defer e.predecessor.Store(nil)
 	var waits sync.WaitGroup
 	defer waits.Wait()
@@ -80,7 +77,7 @@ func (e *Expirer) lead(ctx context.Context, leader *etcd.Server) {
 		if wasWorking {
 			e.predecessor.Store(&predecessor{l.serverID, time.Now()})
 		}
-		waits.Go(func() { e.report(ctx, endAfterTTL(ctx, leader, l)) })
+		waits.Go(func() { e.report(ctx, endAfterTTL(ctx, leader.Server, l)) })
 	}
 	e.revokeExpired(ctx, leader)
 }
@@ -103,13 +100,13 @@ func endAfterTTL(ctx context.Context, leader *etcd.Server, l outdatedLease) erro
 }
 
 // revokeExpired revokes the leases that have expired, for as long as the member leads. etcd itself looks only twice a second.
-func (e *Expirer) revokeExpired(ctx context.Context, leader *etcd.Server) {
+func (e *Expirer) revokeExpired(ctx context.Context, leader *etcd.Leadership) {
 	// dying holds the leases that have had less than a second left.
 	dying := map[int64]lastSecond{}
-	for pause := time.Duration(0); backoff.Sleep(ctx, pause) == nil && e.Member.Leading() == leader; {
+	for pause := time.Duration(0); backoff.Sleep(ctx, pause) == nil && e.Member.Leading() == leader.Server; {
 		began, seen, watched := time.Now(), map[int64]lastSecond{}, 0
 		pause = backoff.UntilNextTick(slowPoll)
-		for l := range lateLeases(ctx, e.Member, leader, 2*time.Second) {
+		for l := range lateLeases(ctx, e.Member, leader.Server, 2*time.Second) {
 			if l.GetGrantedTTL() < minPromptTTL || watched == maxWatched {
 				break
 			}
@@ -122,7 +119,7 @@ func (e *Expirer) revokeExpired(ctx context.Context, leader *etcd.Server) {
 				first = lastSecond{began, time.Now()}
 			}
 			if seen[l.GetID()] = first; first.provesExpiry(lastSecond{began, time.Now()}, seconds(l.GetGrantedTTL())) {
-				e.report(ctx, revoke(ctx, e.Member, leader, l.GetID()))
+				e.report(ctx, revoke(ctx, leader, l.GetID()))
 			}
 		}
 		dying = seen
@@ -144,8 +141,8 @@ func (first lastSecond) provesExpiry(second lastSecond, ttl time.Duration) bool 
 
 // revoke revokes a lease that has expired. Like etcd, it first confirms that the member still leads, because a successor would
 // have extended the lease.
-func revoke(ctx context.Context, member *etcd.Member, leader *etcd.Server, id int64) error {
-	if _, err := currentTerm(ctx, leader); err != nil || member.Leading() != leader {
+func revoke(ctx context.Context, leader *etcd.Leadership, id int64) error {
+	if _, err := leader.Confirm(ctx); err != nil {
 		return err
 	}
 	_, err := leader.Embedded.Server.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})

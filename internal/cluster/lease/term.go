@@ -22,7 +22,7 @@ import (
 // A bound lease needs no extension, because of this invariant:
 //
 //	While the term key of a lease holds the term T, its holder counts only those renewals that it sent before the key was
-//	written, or before a linearizable read that was served in the term T.
+//	written, or before its member confirmed that it still led the term T.
 //
 // A server that reads the key in a later term therefore knows that all counted renewals were sent before that read. One TTL
 // afterwards, it may delete the lease record, provided that the key has not changed.
@@ -39,8 +39,9 @@ type termBinding struct {
 	serverID string
 
 	mu sync.Mutex
-	// term is not 0 from before the key is written until after it has been reset.
-	term uint64
+	// leader is not nil from before the key is written until after it has been reset. term is the key's value during that time.
+	leader *etcd.Leadership
+	term   uint64
 	// revision is the revision at which the key was last reset, or 0. It keeps a delayed write from binding the lease again.
 	revision int64
 }
@@ -59,21 +60,21 @@ func (b *termBinding) leaderChanged() <-chan struct{} {
 // bind binds the lease if this server's member leads other voters. It must not run concurrently with check. A failure only
 // makes a failover slower.
 func (b *termBinding) bind(ctx context.Context, timeout time.Duration) error {
-	if b == nil || b.bound() != 0 {
+	if bound, _ := b.bound(); b == nil || bound != nil {
 		return nil
 	}
-	leader := b.member.Leading()
+	leader := b.member.Leadership()
 	if leader == nil || leader.IsOnlyVoter() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	term, err := currentTerm(ctx, leader)
+	term, err := leader.Confirm(ctx)
 	if err != nil {
 		return err
 	}
 	b.mu.Lock()
-	b.term = term
+	b.leader, b.term = leader, term
 	unchanged := clientv3.Compare(clientv3.ModRevision(b.key()), "=", b.revision)
 	b.mu.Unlock()
 	put := clientv3.OpPut(b.key(), strconv.FormatUint(term, 10), clientv3.WithLease(b.lease))
@@ -81,25 +82,27 @@ func (b *termBinding) bind(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-func (b *termBinding) bound() uint64 {
+// bound returns the leadership and the term to which the lease is bound, or nil.
+func (b *termBinding) bound() (*etcd.Leadership, uint64) {
+	if b == nil {
+		return nil, 0
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.term
+	return b.leader, b.term
 }
 
 // check returns nil if a renewal whose time of sending has already been taken may count. It releases the lease from a term that
 // has ended, and returns errLeaseLost if that comes too late.
 func (b *termBinding) check(ctx context.Context, timeout time.Duration) error {
-	if b == nil || b.bound() == 0 {
+	leader, term := b.bound()
+	if leader == nil {
 		return nil
 	}
-	if leader := b.member.Leading(); leader != nil {
-		// If this member's disk hangs, the other voters can still commit the release.
-		read, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-		if term, err := currentTerm(read, leader); err == nil && term == b.bound() {
-			return nil
-		}
+	read, cancel := context.WithTimeout(ctx, timeout) // If this member's disk hangs, the other voters can still commit the release.
+	defer cancel()
+	if confirmed, err := leader.Confirm(read); err == nil && confirmed == term {
+		return nil
 	}
 	return b.release(ctx)
 }
@@ -109,7 +112,7 @@ func (b *termBinding) release(ctx context.Context) error {
 		If(clientv3.Compare(clientv3.LeaseValue(catalog.LeaseKey(b.serverID)), "=", b.lease)).
 		Then(clientv3.OpPut(b.key(), "0", clientv3.WithLease(b.lease))).
 		Commit()
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) || err == nil && !res.Succeeded {
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) || errors.Is(err, etcd.ErrConfined) || err == nil && !res.Succeeded {
 		return errLeaseLost
 	}
 	if err != nil {
@@ -117,16 +120,8 @@ func (b *termBinding) release(ctx context.Context) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.term, b.revision = 0, max(b.revision, res.Header.Revision)
+	b.leader, b.revision = nil, max(b.revision, res.Header.Revision)
 	return nil
-}
-
-// currentTerm returns a term that had no successor when the call began.
-func currentTerm(ctx context.Context, s *etcd.Server) (uint64, error) {
-	if err := s.Embedded.Server.LinearizableReadNotify(ctx); err != nil {
-		return 0, fmt.Errorf("confirm the Raft term: %w", err)
-	}
-	return s.Embedded.Server.Term(), nil
 }
 
 // outdatedLease is a lease that is bound to a term that has ended.

@@ -2,7 +2,6 @@ package fabric
 
 import (
 	"errors"
-	"net"
 
 	"github.com/vishvananda/netlink"
 
@@ -18,10 +17,8 @@ func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlin
 		LinkAttrs: attributes(n.Tunnel(), n), VxlanId: int(n.Number), SrcAddr: k.local, Port: layout.Port,
 		Learning: n.Learning,
 	}
-	if n.Underlay.Rerouted { // The route chooses the source, because the main address may have gone with its link.
-		if v.SrcAddr = nil; n.Underlay.Local.Is6() {
-			v.SrcAddr = net.IPv6unspecified
-		}
+	if n.Underlay.MainDown {
+		v.SrcAddr = n.Underlay.Fallback.AsSlice()
 	}
 	if !n.Encrypted {
 		return v, nil
@@ -32,11 +29,6 @@ func (k *kernel) vxlan(links map[string]netlink.Link, n layout.Network) (*netlin
 	}
 	v.SrcAddr, v.Port, v.VtepDevIndex = layout.InnerAddress(k.serverID).AsSlice(), layout.InnerPort, through.Attrs().Index
 	return v, nil
-}
-
-// sameSource compares the source addresses of VXLAN devices. The kernel does not report an unspecified one.
-func sameSource(reported, wanted net.IP) bool {
-	return reported.Equal(wanted) || reported == nil && wanted.IsUnspecified()
 }
 
 // HasWireGuard reports whether this host's kernel supports WireGuard.

@@ -270,7 +270,7 @@ func (k *kernel) tunnel(links map[string]netlink.Link, bridge netlink.Link, n la
 	l := links[n.Tunnel()]
 	// The server's address or the network's settings may have changed.
 	old, ok := l.(*netlink.Vxlan)
-	if ok && (!sameSource(old.SrcAddr, v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex || old.Learning != v.Learning ||
+	if ok && (!old.SrcAddr.Equal(v.SrcAddr) || old.VtepDevIndex != v.VtepDevIndex || old.Learning != v.Learning ||
 		old.MTU != v.MTU) {
 		if err := k.handle.LinkDel(l); err != nil {
 			return nil, err

@@ -68,6 +68,7 @@ func Apply(networks []layout.Network) error {
 			closeClusterPorts(c, table[nftables.TableFamilyBridge], networks[0].Underlay), // Underlay is the same in every network.
 			closeStoragePorts(c, table[nftables.TableFamilyINet], networks[0].Underlay),
 			restrictTunnels(c, table[nftables.TableFamilyINet], networks[0].Servers, networks[0].Underlay),
+			rewriteTunnelSource(c, table[nftables.TableFamilyINet], networks[0].Underlay),
 			onlyEncrypted(c, table[nftables.TableFamilyINet], networks),
 			forwardingRules(c, table[nftables.TableFamilyIPv4], networks))
 		if err != nil {

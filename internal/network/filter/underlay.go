@@ -105,6 +105,28 @@ func wrongDestination(u layout.Underlay) []exprs {
 	return []exprs{join(family(other), drop), join(family(own), elsewhere, drop)}
 }
 
+// rewriteTunnelSource gives the VXLAN packets on the data network a source address in that network, for reverse path filters. A
+// VXLAN device has only one source address, and a change of that address would interrupt the traffic to all other servers.
+func rewriteTunnelSource(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
+	if len(u.Rerouted) == 0 {
+		return nil
+	}
+	of4, of6, err := addressSets(c, t, "rerouted", u.Rerouted)
+	if err != nil {
+		return err
+	}
+	own, v, rerouted := nftables.TableFamilyIPv4, ipv4, of4
+	if u.Fallback.Is6() {
+		own, v, rerouted = nftables.TableFamilyIPv6, ipv6, of6
+	}
+	output := rules{c, t, c.AddChain(&nftables.Chain{
+		Table: t, Name: "rerouted", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityRaw,
+	})}
+	output.add(join(family(own), protocol(udp), port(layout.Port), addressInSet(rerouted, v.destination, v.size),
+		exprs{&expr.Immediate{Register: 1, Data: u.Fallback.AsSlice()}}, v.write(1, v.source)))
+	return nil
+}
+
 func bridgeChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftables.ChainHook) rules {
 	return rules{c, t, c.AddChain(&nftables.Chain{
 		Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityRef(-290),

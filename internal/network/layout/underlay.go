@@ -21,8 +21,10 @@ type Underlay struct {
 	Local netip.Addr
 	// Fallback is the address that they use while a main network is down, or zero.
 	Fallback netip.Addr `json:",omitzero"`
-	// Rerouted is true while this server sends tunnel traffic to any other server's fallback address.
-	Rerouted bool `json:",omitempty"`
+	// MainDown is true while this server has lost the main network, and possibly its address there.
+	MainDown bool `json:",omitempty"`
+	// Rerouted holds the fallback addresses to which this server now sends tunnel traffic.
+	Rerouted []netip.Addr `json:",omitempty"`
 	// Addresses are the addresses that any server listens on, sorted.
 	Addresses []netip.Addr
 	// Ports are the cluster TCP ports of all servers, sorted.
@@ -40,8 +42,11 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	u.Ports = append(u.Ports, driver.Deployed(st).Ports()...)
 	own := st.Servers.Get(serverID)
 	u.Local, u.Fallback = parseAddress(own.GetAddress()), fallbackAddress(own)
+	u.MainDown = own.GetMainNetworkDown() && u.Fallback.IsValid()
 	for s := range st.Servers.Values() {
-		u.Rerouted = u.Rerouted || isRerouted(own, s)
+		if s != own && isRerouted(own, s) {
+			u.Rerouted = append(u.Rerouted, fallbackAddress(s))
+		}
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
 			if a := parseAddress(text); a.IsValid() {
 				u.Addresses = append(u.Addresses, a)
