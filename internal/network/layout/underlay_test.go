@@ -18,7 +18,7 @@ func TestUnderlay(t *testing.T) {
 	st := &catalog.State{}
 	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	st.Servers.Put("b", b)
-	const want = "{192.0.2.1 [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 7447 8443] []}"
+	const want = "{192.0.2.1 invalid IP false [] [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 7447 8443] []}"
 	for _, n := range complete(st, "a", make([]Network, 2)) {
 		if got := fmt.Sprint(n.Underlay); got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -48,5 +48,25 @@ func TestUnderlayIncludesConsoleIP(t *testing.T) {
 	st := &catalog.State{Cluster: &argonv1.Cluster{Settings: &argonv1.Settings{ConsoleIp: "192.0.2.100"}}}
 	if !UnderlayOf(st, "a").IsClusterPort(netip.MustParseAddrPort("192.0.2.100:7440")) {
 		t.Error("workloads can reach the API on the console IP")
+	}
+}
+
+func TestTunnelsAvoidAFailedMainNetwork(t *testing.T) {
+	server := func(main, data string, down bool) *argonv1.Server {
+		return &argonv1.Server{Address: main, DataAddress: data, MainNetworkDown: down}
+	}
+	for name, tc := range map[string]struct {
+		from, to *argonv1.Server
+		want     string
+	}{
+		"healthy":         {server("192.0.2.1", "10.0.0.1", false), server("192.0.2.2", "10.0.0.2", false), "192.0.2.2"},
+		"own link":        {server("192.0.2.1", "10.0.0.1", true), server("192.0.2.2", "10.0.0.2", false), "10.0.0.2"},
+		"the other link":  {server("192.0.2.1", "10.0.0.1", false), server("192.0.2.2", "10.0.0.2", true), "10.0.0.2"},
+		"no data network": {server("192.0.2.1", "", false), server("192.0.2.2", "10.0.0.2", true), "192.0.2.2"},
+		"another family":  {server("192.0.2.1", "fd00::1", true), server("192.0.2.2", "fd00::2", true), "192.0.2.2"},
+	} {
+		if got := remoteAddress(tc.from, tc.to).String(); got != tc.want {
+			t.Errorf("%s: got %s, want %s", name, got, tc.want)
+		}
 	}
 }
