@@ -55,7 +55,7 @@ func runCluster(b *testing.B, n int) {
 	settings := &argonv1.Settings{}
 	if n > 1000 { // as docs/how-to/scaling.md advises
 		settings.Lease = durationpb.New(6 * time.Second)
-		if !stepSelected("stall") { // recovery must not depend on tuning the collector
+		if *separate || !stepSelected("stall") { // recovery must not depend on tuning the voter's collector
 			reduceGCPauses(b)
 		}
 	}
@@ -68,13 +68,17 @@ func runCluster(b *testing.B, n int) {
 	began := time.Now()
 	w, err := sim.Start(ctx, sim.Options{
 		Dir: b.TempDir(), Network: "127.77.2.", Servers: n, Agents: min(50, 50_000/n), Voters: *voters, Settings: settings,
-		Confined: *confine, Unshared: *unshared,
+		Confined: *confine, Unshared: *unshared, SeparateVoter: *separate,
 		Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.Level(*level)})),
 	})
 	must(b, err)
 	defer w.Close()
 	r := scaleRun{w, b, ctx, n}
 	r.row("simulated cluster started; leases lost during startup", "%.0f s; %d", time.Since(began).Seconds(), w.Lapses())
+	if *separate && (*voters > 1 || stepSelected("rest") || stepSelected("rack")) {
+		b.Fatal("-separate supports one voter, and neither of the steps rest and rack")
+	}
+	time.Sleep(10 * time.Second) // let the leader finish its initial plans
 	if stepSelected("rest") {
 		r.measureIdle()
 	}
@@ -89,7 +93,9 @@ func runCluster(b *testing.B, n int) {
 		r.step("real", r.realServer)
 	}
 	r.step("stall", r.stall)
-	must(b, w.Check())
+	if must(b, w.Check()); *separate {
+		return
+	}
 	heap, collection := w.VoterHeap()
 	r.row("voter heap in use; GC duration", "%d MiB; %.1f s", heap>>20, collection.Seconds())
 }
@@ -126,6 +132,9 @@ func (r scaleRun) step(name string, do func()) {
 	}
 	before, _ := r.Lapses(), r.Margin()
 	do()
+	if name == "loss" && r.Lapses() > before {
+		r.b.Errorf("the failure has spread: live servers have lost %d leases", r.Lapses()-before)
+	}
 	r.row("… leases lost by live servers; minimum remaining lease time", "%d; %.1f s", r.Lapses()-before, r.Margin().Seconds())
 }
 
@@ -136,7 +145,6 @@ func (r scaleRun) saveProfile(name string, profile []byte) {
 }
 
 func (r scaleRun) measureIdle() {
-	time.Sleep(10 * time.Second) // let the leader finish its initial plans
 	r.row("first plan of a new leader", "%.2f s", r.FirstPlan().Seconds())
 	load, err := r.Measure(r.ctx, 20*time.Second)
 	must(r.b, err)
@@ -294,4 +302,9 @@ func (r scaleRun) realServer() {
 	if relay {
 		measure("… as a relay")
 	}
+}
+
+func TestMain(m *testing.M) {
+	sim.RunVoterProcess()
+	m.Run()
 }

@@ -28,6 +28,7 @@ var (
 	lease    = flag.Duration("lease", 0, "lease TTL in BenchmarkCluster and BenchmarkLosses; 0 means the default TTL, or 6s above 1,000 servers")
 	voters   = flag.Int("voters", 1, "number of voters in BenchmarkCluster")
 	confine  = flag.Bool("confined", false, "run the workloads of BenchmarkCluster and BenchmarkFailover on servers without the vote role")
+	separate = flag.Bool("separate", false, "run the voter of BenchmarkCluster in a process of its own")
 	unshared = flag.Bool("unshared", false, "give each server of BenchmarkCluster its own connections, as confined servers have")
 	profiles = flag.String("profiles", "", "a directory for CPU profiles of BenchmarkCluster's steps")
 )

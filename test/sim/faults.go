@@ -29,6 +29,7 @@ func (w *World) Kill(ids ...string) { w.down(ids, true) }
 func (w *World) Cut(ids ...string) { w.down(ids, false) }
 
 func (w *World) down(ids []string, dead bool) {
+	w.process.send(voterCommand{Down: ids})
 	var all sync.WaitGroup
 	for _, id := range ids {
 		s := w.servers[id]
@@ -48,6 +49,7 @@ func (w *World) down(ids []string, dead bool) {
 
 // Restore restarts servers that Kill or Cut has stopped.
 func (w *World) Restore(ids ...string) {
+	w.process.send(voterCommand{Up: ids})
 	withPartLabel(w.running, serversPart, func() {
 		for _, id := range ids {
 			w.servers[id].start()

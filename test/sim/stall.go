@@ -15,6 +15,7 @@ import (
 // keep running and retrying. The etcd leader does not change, and it revokes the leases as they
 // expire, so every server needs a new lease afterwards.
 func (w *World) Stall(ctx context.Context, d time.Duration) error {
+	w.process.send(voterCommand{Stall: d})
 	over := make(chan struct{})
 	w.stall.over.Store(&over)
 	defer close(over)

@@ -41,9 +41,8 @@ type voter struct {
 
 var ports = identity.Ports{API: 7440, Data: 7441, Peer: 7442, Etcd: 7443}
 
-// newVoter creates a voter. The first one creates the cluster, and later ones join it.
-func (w *World) newVoter(ctx context.Context) (*voter, error) {
-	n := len(w.voters) + 1
+// newVoter creates the nth voter. The first one creates the cluster, and later ones join it with an invitation.
+func (w *World) newVoter(ctx context.Context, n int, invite func() (address, token string, err error)) (*voter, error) {
 	address, name := fmt.Sprintf("%s%d", w.opts.Network, n), fmt.Sprintf("voter-%d", n)
 	member, err := cluster.Open(cluster.Options{
 		Dir: filepath.Join(w.opts.Dir, name), Address: address, Ports: ports, Capacity: &argonv1.Resources{},
@@ -57,7 +56,7 @@ func (w *World) newVoter(ctx context.Context) (*voter, error) {
 		_, err = member.Init(ctx, &argonv1.InitRequest{ClusterName: "sim", ServerName: name, Witness: true, Settings: w.opts.Settings})
 	} else {
 		var at, token string
-		if at, token, err = w.Invite(ctx, 1); err == nil {
+		if at, token, err = invite(); err == nil {
 			_, err = member.Join(ctx, &argonv1.JoinRequest{Address: at, Token: token, ServerName: name, Witness: true})
 		}
 	}
@@ -106,10 +105,13 @@ func (v *voter) run(w *World, address string) error {
 	membershipDone := make(chan struct{})
 	v.stopMembership = func() { cancelMembership(); <-membershipDone }
 	v.loops.Go(func() { defer close(membershipDone); _ = v.member.Membership.Run(membershipCtx, v.view) })
+	v.loops.Go(func() { _ = v.view.Run(ctx) })
+	v.loops.Go(func() { _ = v.member.Lease.Keep(ctx, v.view, nil, func(time.Duration) {}) })
+	if w.process != nil { // This member only reads the catalog.
+		return nil
+	}
 	for _, loop := range []func() error{
-		func() error { return v.view.Run(ctx) },
 		func() error { return v.observer.Run(ctx) },
-		func() error { return v.member.Lease.Keep(ctx, v.view, nil, func(time.Duration) {}) },
 		func() error { return v.member.Maintenance.Run(ctx, v.view) },
 		func() error {
 			return v.member.Election.Lead(ctx, v.view, func(ctx context.Context) error { return w.lead(ctx, v) })
@@ -189,8 +191,11 @@ func (t catalogService) FollowCatalog(
 
 // formVoters creates the voters, and waits until all have caught up and been promoted.
 func (w *World) formVoters(ctx context.Context) error {
-	for range w.opts.Voters {
-		v, err := w.newVoter(ctx)
+	if w.opts.SeparateVoter {
+		return w.joinVoterProcess(ctx)
+	}
+	for n := range w.opts.Voters {
+		v, err := w.newVoter(ctx, n+1, func() (string, string, error) { return w.Invite(ctx, 1) })
 		if v != nil && v.cancel != nil {
 			w.mu.Lock()
 			w.voters = append(w.voters, v)

@@ -44,6 +44,9 @@ type Options struct {
 	// confined. That makes the results comparable with a run that sets Confined. Both Unshared and
 	// Confined need two file descriptors for every pair of a server and a voter.
 	Unshared bool
+	// SeparateVoter runs the only voter in another process; see RunVoterProcess. Of the Settings, that voter gets only the lease.
+	// Compress and the measurements of the voters do not cover it.
+	SeparateVoter bool
 	// Settings are the cluster's settings. Scrubbing is always disabled.
 	Settings *argonv1.Settings
 	// Heartbeat and Election are as in cluster.Options.
@@ -88,6 +91,8 @@ type World struct {
 	term     leaderTerm
 	clock    clock
 	stall    stall
+	// process is nil unless Options.SeparateVoter is set.
+	process *voterProcess
 
 	mu      sync.RWMutex
 	voters  []*voter
@@ -96,6 +101,15 @@ type World struct {
 
 // Start creates an idle cluster, and returns when all servers and machines are running.
 func Start(ctx context.Context, o Options) (*World, error) {
+	w := newWorld(o)
+	if err := w.begin(ctx); err != nil {
+		w.Close()
+		return nil, err
+	}
+	return w, nil
+}
+
+func newWorld(o Options) *World {
 	if o.Settings == nil {
 		o.Settings = &argonv1.Settings{}
 	}
@@ -103,11 +117,7 @@ func Start(ctx context.Context, o Options) (*World, error) {
 	w := &World{opts: o, filled: make(chan struct{}), servers: map[string]*server{}, guests: guests{at: map[string]*server{}}}
 	w.settled, w.settle = context.WithCancel(context.Background())
 	w.running, w.end = context.WithCancel(pprof.WithLabels(context.Background(), pprof.Labels(partLabel, serversPart)))
-	if err := w.begin(ctx); err != nil {
-		w.Close()
-		return nil, err
-	}
-	return w, nil
+	return w
 }
 
 func (w *World) begin(ctx context.Context) error {
@@ -163,6 +173,7 @@ func (w *World) begin(ctx context.Context) error {
 	step("leases")
 	withPartLabel(ctx, serversPart, func() { w.watch = startWatch(w) })
 	close(w.filled)
+	w.process.send(voterCommand{Filled: true, Up: slices.Collect(maps.Keys(w.servers))})
 	return w.WaitForSteadyState(ctx)
 }
 
@@ -242,6 +253,9 @@ func (w *World) add(id string, st *catalog.State, realAgent bool) (*server, erro
 
 // endpoints returns the voters' etcd endpoints. A real server would track them itself.
 func (w *World) endpoints() (urls []string) {
+	if w.process != nil {
+		return []string{"https://" + net.JoinHostPort(w.process.Address, strconv.Itoa(ports.Etcd))}
+	}
 	for _, v := range w.voters {
 		address, ports := v.member.Address()
 		urls = append(urls, "https://"+net.JoinHostPort(address, strconv.Itoa(ports.Etcd)))
@@ -288,6 +302,7 @@ func (w *World) Close() {
 		_ = v.member.Stop()
 	}
 	w.settle()
+	w.process.close()
 }
 
 func (w *World) store() *catalog.Store { return w.anyVoter().member.Store() }
@@ -311,6 +326,9 @@ func (w *World) firstVoter() *voter {
 func (w *World) voter(id string) *voter {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
+	if w.process != nil && id == w.process.ID { // The member in this process serves the catalog in its place.
+		return w.voters[0]
+	}
 	if i := slices.IndexFunc(w.voters, func(v *voter) bool { return v.member.ID() == id }); i >= 0 {
 		return w.voters[i]
 	}
