@@ -12,6 +12,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -229,8 +230,15 @@ func (v *View) WithTimeout(ctx context.Context, d time.Duration) (context.Contex
 	return context.WithTimeout(ctx, v.Timeout(d))
 }
 
-// idleTimeout returns the watch idle timeout.
-func (v *View) idleTimeout() time.Duration { return v.Timeout(v.baseIdleTimeout) }
+// idleTimeout returns the watch idle timeout. It shrinks with a lease that is shorter than the default.
+func (v *View) idleTimeout() time.Duration {
+	timeout := v.Timeout(v.baseIdleTimeout)
+	if st := v.State(); st != nil {
+		share := float64(record.Lease(st.Cluster.GetSettings())) / float64(record.DefaultLease)
+		return time.Duration(float64(timeout) * min(share, 1))
+	}
+	return timeout
+}
 
 // pageTimeout returns the timeout for reading one page of the catalog. It starts short, because a
 // retry may reach a different etcd member.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
+
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
@@ -35,7 +37,11 @@ func (l *Leadership) Confirm(ctx context.Context) (term uint64, _ error) {
 	if !l.isLeader() {
 		return 0, errDeposed
 	}
-	if err := l.Embedded.Server.LinearizableReadNotify(ctx); err != nil {
+	err := l.Embedded.Server.LinearizableReadNotify(ctx)
+	if errors.Is(err, etcderrors.ErrLeaderChanged) { // The read has joined one that preceded this member's election.
+		err = l.Embedded.Server.LinearizableReadNotify(ctx)
+	}
+	if err != nil {
 		return 0, fmt.Errorf("confirm the etcd leader: %w", err)
 	}
 	// A follower's read succeeds too, and its applied term can lag.

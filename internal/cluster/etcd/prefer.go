@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/balancer/endpointsharding"
 	"google.golang.org/grpc/balancer/pickfirst"
 	"google.golang.org/grpc/connectivity"
+
+	"github.com/argon-cluster/argon/internal/cluster/multipath"
 )
 
 // This file sends a request to the voter from which the client has heard last (docs/decisions/0129). A connection to a voter
@@ -33,10 +35,18 @@ type failure struct {
 // preferenceKey is the context key of the address to which a request should go.
 type preferenceKey struct{}
 
+// PreferOwn returns a context whose requests go to this server's own member, if the client is connected to it.
+func (p *Session) PreferOwn(ctx context.Context) context.Context {
+	return context.WithValue(ctx, preferenceKey{}, multipath.HostPort(p.Server.GetAddress(), p.Server.GetEtcdPort()))
+}
+
 // prefer is a grpc.UnaryClientInterceptor. The retry after a failure goes to the next voter in the rotation.
 func (h *lastHeard) prefer(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
+	if ctx.Value(preferenceKey{}) != nil {
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
 	address := h.Load()
 	if f := h.failed.Load(); address == nil || f != nil && f.address == *address && time.Since(f.at) < avoidTime {
 		return invoke(ctx, method, req, reply, cc, opts...)

@@ -84,6 +84,9 @@ func (e *Election) Lead(ctx context.Context, view *catalog.View, fn func(context
 		// Cancel the attempt when etcd's leader changes, so that a request that is stuck on the
 		// failed voter does not delay the takeover.
 		attempt, end := loop.UntilClosed(ctx, elected)
+		if term > claimed { // The voter that was heard last may be the failed leader.
+			attempt = p.PreferOwn(attempt)
+		}
 		won, err := Campaign(attempt, p, view, lease, term > claimed)
 		end()
 		switch {

@@ -20,8 +20,9 @@ const (
 	slowPoll, fastPoll = 500 * time.Millisecond, 25 * time.Millisecond
 	// maxWatched limits the late leases that are followed closely. etcd expires any others.
 	maxWatched = 16
-	// maxElectionGap is the longest time without a renewal that an ordinary election causes. A longer gap indicates an outage.
-	maxElectionGap = 2 * time.Second
+	// When an ordinary election ends, the winner's last renewal has an age in this range. An older one indicates an outage, and a
+	// newer one has followed the election.
+	minElectionGap, maxElectionGap = 200 * time.Millisecond, 2 * time.Second
 )
 
 // Expirer ends leases promptly while this server's etcd member is the leader. etcd remains the backstop, so an Expirer never
@@ -70,7 +71,9 @@ func (e *Expirer) lead(ctx context.Context, leader *etcd.Leadership) {
 	defer waits.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	wasWorking := e.Lease.latestGap() < maxElectionGap
+	wasWorking := e.Lease.renewedBetween(minElectionGap, maxElectionGap)
+	_, err := leader.Confirm(ctx) // Unlike a plain read, this outlasts the end of the election.
+	e.report(ctx, err)
 	outdated, err := outdatedLeases(ctx, leader.KV)
 	e.report(ctx, err)
 	for _, l := range outdated {

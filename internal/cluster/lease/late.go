@@ -46,7 +46,10 @@ func lateLeases(
 			if errors.Is(err, etcdlease.ErrLeaseNotFound) {
 				continue
 			}
-			if err != nil || seconds(res.GetTTL()) >= left || !yield(res) {
+			if err != nil || seconds(res.GetTTL()) >= left {
+				return
+			}
+			if res.GetGrantedTTL() > 1 && !yield(res) { // A lease of one second always has less than that left.
 				return
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -49,9 +50,9 @@ type leaseState struct {
 	until   time.Duration    // until is the deadline on the boottime clock.
 	longest time.Duration    // longest is the longest TTL of any lease so far.
 	since   time.Duration    // since is when the lease was last acquired or renewed after a lapse.
-	// renewed is when the latest renewal arrived, and gap is the time between that renewal and the one before.
-	renewed, gap time.Duration
-	changed      chan struct{}
+	// renewals holds the times at which the last two renewals arrived.
+	renewals [2]time.Duration
+	changed  chan struct{}
 }
 
 // get returns the lease's ID, the deadline until which the lease is guaranteed to be valid, and a
@@ -82,7 +83,7 @@ func (l *leaseState) noteLapse(now time.Duration) {
 	if now >= l.until {
 		l.since = now
 	}
-	l.renewed, l.gap = now, now-l.renewed
+	l.renewals = [2]time.Duration{now, l.renewals[0]}
 }
 
 // recordTTL records the TTL of a lease that this server is requesting, and returns the longest TTL
@@ -319,10 +320,12 @@ func (k *leaseRenewer) hold(ctx context.Context) error {
 		select {
 		case <-time.After(k.sent + k.times.renewInterval(k.servers()) - k.boottime()):
 		case <-leaderChanged:
+			leaderChanged = k.binding.leaderChanged()
+			continue
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		leaderChanged = k.binding.leaderChanged()
+		leaderChanged = k.binding.leaderChanged() // A member that has restarted has a new channel.
 		if err := k.renew(ctx, id); err != nil {
 			return err
 		}
@@ -404,9 +407,10 @@ func (h *Holder) Held() time.Duration {
 	return 0
 }
 
-// latestGap returns the time since the latest renewal, or the time between the last two if that is longer.
-func (h *Holder) latestGap() time.Duration {
+// renewedBetween reports whether the age of one of the last two renewals is in the given range.
+func (h *Holder) renewedBetween(least, most time.Duration) bool {
 	h.lease.mu.Lock()
 	defer h.lease.mu.Unlock()
-	return max(h.lease.gap, h.Boottime()-h.lease.renewed)
+	now := h.Boottime()
+	return slices.ContainsFunc(h.lease.renewals[:], func(at time.Duration) bool { return least <= now-at && now-at <= most })
 }

@@ -135,9 +135,6 @@ type outdatedLease struct {
 // outdatedLeases returns the leases whose terms had ended when it read them.
 func outdatedLeases(ctx context.Context, kv clientv3.KV) (leases []outdatedLease, _ error) {
 	res, err := kv.Get(ctx, termPrefix, clientv3.WithPrefix())
-	if errors.Is(err, rpctypes.ErrLeaderChanged) { // The read has joined one that preceded the election.
-		res, err = kv.Get(ctx, termPrefix, clientv3.WithPrefix())
-	}
 	if err != nil {
 		return nil, fmt.Errorf("read the terms of leases: %w", err)
 	}
