@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"testing"
@@ -18,9 +19,6 @@ import (
 
 var daemons = flag.Int("daemons", 64, "number of real servers in BenchmarkDaemons")
 
-// daemonZones is the number of zones in BenchmarkDaemons.
-const daemonZones = 8
-
 // BenchmarkDaemons runs a worker on each of many real servers, and submits jobs while a zone fails and all daemons are replaced.
 // It fails if an acknowledged job gets no result.
 func BenchmarkDaemons(b *testing.B) {
@@ -32,11 +30,10 @@ func BenchmarkDaemons(b *testing.B) {
 		b.Logf("| %s | %.1f s |", step, time.Since(began).Seconds())
 		began = time.Now()
 	}
-	c := harness.Up(b, devcluster.Options{Servers: *daemons, Netns: true})
+	c := harness.Up(b, devcluster.Options{Servers: *daemons, Netns: true, Zones: true})
 	lap(fmt.Sprintf("Start and join %d servers", *daemons))
-	zone := assignZones(c)
+	zone := slices.DeleteFunc(slices.Clone(c.Servers()), func(s *devcluster.Server) bool { return s.Zone != "z2" })
 	s := c.S(1)
-	began = time.Now()
 	c.Argon(s, "app", "run", "worker", worker, "--instances", "all", "--memory", "32MiB", "--publish", "8080:80")
 	lap("Start a worker on every server")
 	awaitWorkers := func(n int) {
@@ -67,17 +64,6 @@ func BenchmarkDaemons(b *testing.B) {
 		c.Eventually("job "+id+" has its result", func() bool { return c.Get("http://"+s.Address+":8080/result/"+id) == task })
 	}
 	b.Logf("| Jobs submitted, all with the right result | %d |", len(jobs))
-}
-
-// assignZones spreads the servers over zones, and returns the servers of the second zone, which has one of the first voters.
-func assignZones(c *harness.Cluster) (second []*devcluster.Server) {
-	for i, s := range c.Servers() {
-		c.Argon(c.S(1), "server", "set", s.Name, "--zone", fmt.Sprint("z", i%daemonZones))
-		if i%daemonZones == 1 {
-			second = append(second, s)
-		}
-	}
-	return second
 }
 
 func reportIdle(b *testing.B, c *harness.Cluster) {

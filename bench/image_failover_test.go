@@ -36,7 +36,7 @@ func BenchmarkImageFailover(b *testing.B) {
 			c.Running(other, "db-1", home.Name)
 			m, err := c.Machine(other, "db-1")
 			must(b, err)
-			placed, started := c.Events(other, "machine-placed", killed)[0].GetTime().AsTime(), m.GetStatus().GetSince().AsTime()
+			placed, started := c.Events(other, "instance-placed", killed)[0].GetTime().AsTime(), m.GetStatus().GetSince().AsTime()
 			b.Logf("| %d MB | %.2f s from the placement | %.2f s from the failure |",
 				megabytes, started.Sub(placed).Seconds(), started.Sub(killed).Seconds())
 		})

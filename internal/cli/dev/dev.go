@@ -81,7 +81,7 @@ func upCommand(sess *session.Session, dir *string) *cobra.Command {
 	cmd.Flags().BoolVar(&o.Witness, "witness", false, "make the last server a witness, which counts for quorum but runs no workloads")
 	cmd.Flags().BoolVar(&o.Netns, "netns", false, "run each server in its own network namespace (requires root; apps need it)")
 	cmd.Flags().BoolVar(&o.IPv6, "ipv6", false, "give servers only IPv6 addresses (requires --netns)")
-	cmd.Flags().BoolVar(&o.Zones, "zones", false, "put each server in its own zone")
+	cmd.Flags().BoolVar(&o.Zones, "zones", false, "spread the servers over up to eight zones")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var err error
 		if o.Dir, err = devDir(*dir); err != nil {

@@ -51,7 +51,7 @@ type Options struct {
 	// Unformed starts the servers without forming a cluster, so that the caller can join them to an
 	// existing one.
 	Unformed bool
-	// Zones puts each server in its own zone.
+	// Zones puts each server in its own zone, or in one of MaxZones zones in turn.
 	Zones bool
 	// Binary is the argon executable to run. Empty means the current executable.
 	Binary string
@@ -66,6 +66,7 @@ type Options struct {
 // These constants limit the values in Options.
 const (
 	MaxServers = 128
+	MaxZones   = 8
 	maxDirLen  = 39
 )
 
@@ -189,6 +190,9 @@ func (c *Cluster) up(ctx context.Context, o Options) error {
 	return c.moveCatalogs(ctx)
 }
 
+// maxJoins limits the concurrent joins, whose transactions conflict with each other.
+const maxJoins = 4
+
 // form initializes a cluster on the first server and joins the others to it.
 func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 	first := c.servers[0]
@@ -205,10 +209,13 @@ func (c *Cluster) form(ctx context.Context, settings *argonv1.Settings) error {
 		return first.wrapError("init", err)
 	}
 	c.progress("joining the other servers")
+	joining := make(chan struct{}, maxJoins)
 	return c.each(ctx, func(ctx context.Context, s *Server) error {
 		if s == first {
 			return nil
 		}
+		joining <- struct{}{}
+		defer func() { <-joining }()
 		token, err := api.Cluster.CreateToken(ctx, &argonv1.CreateTokenRequest{})
 		if err != nil {
 			return first.wrapError("token", err)

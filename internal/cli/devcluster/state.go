@@ -130,7 +130,7 @@ func plan(o Options) (*Cluster, error) {
 			server.DataAddress = inLAN(server.Address)
 		}
 		if o.Zones {
-			server.Zone = "z" + strconv.Itoa(i)
+			server.Zone = "z" + strconv.Itoa((i-1)%MaxZones+1)
 		}
 		s.Servers = append(s.Servers, server)
 	}
