@@ -35,7 +35,9 @@ func (d Dir) Write(name string, data []byte, mode os.FileMode) error {
 // the directory to which the old files were moved, or an empty string if the server had no
 // identity.
 func (d Dir) CommitStaged(staged Dir, now time.Time) (kept string, err error) {
-	kept = "before-" + now.UTC().Format(TimeFormat)
+	for ; kept == "" || Exists(d.Path(kept)); now = now.Add(time.Second) { // The clock may not have advanced since the last time.
+		kept = "before-" + now.UTC().Format(TimeFormat)
+	}
 	if err := staged.Write("kept", []byte(kept), 0o600); err != nil {
 		return "", err
 	}

@@ -1,8 +1,10 @@
 package identity
 
 import (
+	"errors"
 	"os"
 	"testing"
+	"time"
 )
 
 // TestResumeStaged interrupts the replacement of an identity after each step.
@@ -79,5 +81,24 @@ func (d Dir) move(t *testing.T, from, to string) {
 	t.Helper()
 	if err := os.Rename(d.Path(from), d.Path(to)); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestCommitStagedKeepsEveryIdentityOfOneSecond(t *testing.T) {
+	d, now, kept := Dir(t.TempDir()), time.Now(), map[string]string{}
+	for _, content := range []string{"first", "second", "third"} {
+		staged := Dir(d.Path("staged"))
+		if err := errors.Join(os.Mkdir(string(staged), 0o700), staged.Write("ca.pem", []byte(content), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		dir, err := d.CommitStaged(staged, now)
+		if err != nil {
+			t.Fatal(err)
+		}
+		old, _ := os.ReadFile(Dir(dir).Path("ca.pem"))
+		kept[content] = string(old)
+	}
+	if kept["second"] != "first" || kept["third"] != "second" {
+		t.Errorf("the identities were kept as %v", kept)
 	}
 }
