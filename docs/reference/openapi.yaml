@@ -5732,6 +5732,13 @@ components:
         epoch:
           format: protobuf-uint64
           type: string
+        failoverReady:
+          description: The failover target is alive, and has all of the images.
+          type: boolean
+        failoverTarget:
+          description: The server that prepares the workload's images for a failover.
+            Empty if there is none, or if no image is needed.
+          type: string
         guest:
           $ref: '#/components/schemas/GuestInfo'
         hints:

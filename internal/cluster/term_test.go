@@ -26,7 +26,7 @@ func termKey(lease clientv3.LeaseID, serverID string) string {
 	return fmt.Sprintf("/argon-term/%x/%s", lease, serverID)
 }
 
-// The test renews the leases of two ghosts, as a deposed leader might. Only the one that is still bound loses its record.
+// The test renews the leases of two ghosts, as a deposed leader might. Only the ghost that is still bound loses its record.
 func TestSuccessorEndsBoundLease(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)

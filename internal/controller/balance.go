@@ -77,6 +77,9 @@ func (p *Planner) balance() []Action {
 		Stays:     holds.Reason,
 	})
 	for _, m := range moves {
+		if record.IsContainer(m.Machine) && p.preparesMove(m.Machine, m.To) {
+			continue
+		}
 		p.balancer.pace.Add(m)
 		p.move(m)
 	}

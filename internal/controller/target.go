@@ -62,6 +62,22 @@ func (p *Planner) awaitsTarget(m *catalogv1.Machine) bool {
 	if !record.HasGuest(m) || drain == nil || drain.GetLeaving() || p.due(drain.GetSince(), prepareTimeout) {
 		return false
 	}
+	return p.retarget(m) || p.isPreparing(m)
+}
+
+// preparesMove makes a server the target of a container that rebalancing would move there. It reports whether the move must wait.
+func (p *Planner) preparesMove(m *catalogv1.Machine, to string) bool {
+	if present := m.GetFailoverTarget().GetServerId(); present == "" || present == to || m.GetRun().GetStartOn() == to {
+		return p.isPreparing(m)
+	}
+	next := proto.CloneOf(m)
+	next.Run.StartOn = to // PlaceTarget prefers this server.
+	p.putMachine(m, next, "is preparing to move to "+p.name(to))
+	return true
+}
+
+// isPreparing reports whether a workload has a target that is still expected to report its images.
+func (p *Planner) isPreparing(m *catalogv1.Machine) bool {
 	target := m.GetFailoverTarget()
-	return p.retarget(m) || target != nil && target.GetError() == "" && !p.st.IsPrepared(m)
+	return target != nil && target.GetError() == "" && !p.st.IsPrepared(m)
 }

@@ -83,3 +83,34 @@ func TestDrainWaitsForTheTarget(t *testing.T) {
 		})
 	}
 }
+
+// Rebalancing chooses the emptiest server, whichever is the target, and stops the instance only when that server is ready.
+func TestBalanceWaitsForTheTarget(t *testing.T) {
+	r := newTargetCluster(t)
+	id, home, empty := r.only().GetMeta().GetId(), r.home(), ""
+	for _, server := range []string{"a", "b", "c", "d", "e"} {
+		if empty == "" && server != home && server != r.target() {
+			empty = server
+			continue
+		}
+		m := r.machine("big-"+server, server, wantsRun, isRunning)
+		m.Spec.MemoryBytes, m.Spec.Rebalance = 10*gib, argonv1.RebalancePolicy_REBALANCE_POLICY_NEVER
+	}
+	r.Machines.Get(id).Spec.MemoryBytes, r.Apps.Get("g").Spec.Template.MemoryBytes = 3*gib, 3*gib
+	r.Cluster.Settings.Balance = argonv1.Balance_BALANCE_AUTO
+	balance := func() *catalogv1.Machine {
+		for range 3 {
+			r.advance(10 * time.Second)
+			r.balance()
+		}
+		return r.Machines.Get(id)
+	}
+	m := balance()
+	if m.GetAssignment().GetEpoch() != 1 || m.GetFailoverTarget().GetServerId() != empty {
+		t.Fatalf("want a running instance with the target %s: %v", empty, m)
+	}
+	m.FailoverTarget.ReadyImageIds = []string{"i"}
+	if on := balance().GetAssignment().GetServerId(); on != empty {
+		t.Errorf("the instance is on %s, want %s", on, empty)
+	}
+}

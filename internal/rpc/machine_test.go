@@ -465,7 +465,7 @@ func TestSetCluster(t *testing.T) {
 	}
 	_, err = call(t, w.cluster.SetCluster, set(nil, "colour"))
 	wantError(t, err, connect.CodeInvalidArgument, `no field "colour"`)
-	for _, s := range []*argonv1.Settings{nil, {Lease: durationpb.New(time.Second)}} {
+	for _, s := range []*argonv1.Settings{nil, {Lease: durationpb.New(time.Second / 2)}} {
 		_, err = call(t, w.cluster.SetCluster, set(s, "lease"))
 		wantError(t, err, connect.CodeInvalidArgument, "invalid lease")
 	}

@@ -14,6 +14,8 @@ import (
 const (
 	// checkTimeout limits the wait for a server that can check the cluster.
 	checkTimeout = 4 * time.Second
+	// maxCheckers limits the servers that are asked, because each of them reads the whole catalog.
+	maxCheckers = 8
 	// emulatedCheckTimeout is added for each emulated server.
 	emulatedCheckTimeout = time.Minute
 	// checkGrace is how long a violation must persist to fail a test. It exceeds the default stop
@@ -43,7 +45,7 @@ func (c *Cluster) check() {
 	}
 }
 
-// violations asks all servers at once, because some may be paused or partitioned, and returns the
+// violations asks several servers at once, because some may be paused or partitioned, and returns the
 // first answer.
 func (c *Cluster) violations(grace time.Duration) ([]*argonv1.Finding, error) {
 	timeout := checkTimeout + time.Duration(len(c.hosts))*emulatedCheckTimeout
@@ -51,7 +53,7 @@ func (c *Cluster) violations(grace time.Duration) ([]*argonv1.Finding, error) {
 	defer cancel()
 	answers := make(chan []*argonv1.Finding, len(c.Servers()))
 	var calls errgroup.Group
-	for _, s := range c.Servers() {
+	for _, s := range c.Servers()[:min(len(c.Servers()), maxCheckers)] {
 		calls.Go(func() error {
 			api, err := s.Client()
 			if err != nil {

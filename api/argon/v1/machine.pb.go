@@ -1418,8 +1418,12 @@ type MachineStatus struct {
 	// The machine is waiting for a failover, and its lost server may still have the frozen guest.
 	ServerLost bool `protobuf:"varint,40,opt,name=server_lost,json=serverLost,proto3" json:"server_lost,omitempty"`
 	// For an instance: its server has yet to unpack the image of the next revision.
-	AwaitsImage   bool         `protobuf:"varint,41,opt,name=awaits_image,json=awaitsImage,proto3" json:"awaits_image,omitempty"`
-	Conditions    []*Condition `protobuf:"bytes,42,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	AwaitsImage bool         `protobuf:"varint,41,opt,name=awaits_image,json=awaitsImage,proto3" json:"awaits_image,omitempty"`
+	Conditions  []*Condition `protobuf:"bytes,42,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// The server that prepares the workload's images for a failover. Empty if there is none, or if no image is needed.
+	FailoverTarget string `protobuf:"bytes,43,opt,name=failover_target,json=failoverTarget,proto3" json:"failover_target,omitempty"`
+	// The failover target is alive, and has all of the images.
+	FailoverReady bool `protobuf:"varint,44,opt,name=failover_ready,json=failoverReady,proto3" json:"failover_ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1746,6 +1750,20 @@ func (x *MachineStatus) GetConditions() []*Condition {
 		return x.Conditions
 	}
 	return nil
+}
+
+func (x *MachineStatus) GetFailoverTarget() string {
+	if x != nil {
+		return x.FailoverTarget
+	}
+	return ""
+}
+
+func (x *MachineStatus) GetFailoverReady() bool {
+	if x != nil {
+		return x.FailoverReady
+	}
+	return false
 }
 
 // InstanceOf identifies an instance of an app.
@@ -5346,7 +5364,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:{\x92\xb5\x18w\n" +
-	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\xb0\r\n" +
+	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\x8e\x0e\n" +
 	"\rMachineStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
@@ -5403,7 +5421,10 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\fawaits_image\x18) \x01(\bR\vawaitsImage\x123\n" +
 	"\n" +
 	"conditions\x18* \x03(\v2\x13.argon.v1.ConditionR\n" +
-	"conditionsB\x0e\n" +
+	"conditions\x125\n" +
+	"\x0ffailover_target\x18+ \x01(\tB\f\x9a\xb5\x18\b\n" +
+	"\x06serverR\x0efailoverTarget\x12%\n" +
+	"\x0efailover_ready\x18, \x01(\bR\rfailoverReadyB\x0e\n" +
 	"\f_cpu_percent\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +

@@ -82,7 +82,7 @@ func (rc *Reconciler) trackProgress(id string) (report func(bytes int64), end fu
 	}
 }
 
-// planAdvanceJobs continues the running jobs among those that prepare images in advance, and adds others up to the limit.
+// planAdvanceJobs continues the running jobs that prepare images in advance, and adds more jobs up to the limit.
 func (p *Pass) planAdvanceJobs() {
 	free, waiting := maxAdvanceJobs, []string{}
 	for _, key := range slices.Sorted(maps.Keys(p.advance)) {

@@ -390,6 +390,7 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.Machine] {
 		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
 		}},
+		{Name: "failover", Value: workload.FailoverCell},
 		{Name: "reason", Value: func(v view) output.Cell {
 			return output.Plain(cmp.Or(instanceReason(v.GetStatus()), instanceNote(v)))
 		}},

@@ -97,7 +97,7 @@ func stepsBeforeSeeds(steps []*argonv1.ApplyStep, seeds []compose.Seed) []*argon
 	return nil
 }
 
-// runSteps asks the server to run steps, and shows the progress. It adds to updated the new revisions of apps. Those that
+// runSteps asks the server to run steps, and shows the progress. It adds the new revisions of apps to the "updated" argument. Those that
 // use a changed secret need not be in the files.
 func runSteps(
 	ctx context.Context, sess *session.Session, c *client.Client,

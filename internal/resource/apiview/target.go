@@ -18,7 +18,7 @@ const (
 	maxNames    = 5
 )
 
-// TargetWarnings returns one warning for each server that is not ready to take over the workloads of which it is the target.
+// TargetWarnings returns one warning for each failover target that is not ready.
 func TargetWarnings(st *catalog.State, now time.Time) (w []Warning) {
 	for _, s := range resource.SortByName(st.Servers.Values()) {
 		alive, names := placement.Alive(st, s.GetMeta().GetId()), []string{}

@@ -65,6 +65,9 @@ func checkMachine(s subject, m *catalogv1.Machine) {
 		return
 	}
 	s.pending("migration", m.GetAssignment().GetMigration() != nil)
+	if target := m.GetFailoverTarget().GetServerId(); target != "" {
+		s.pending("change of its failover target", target == m.GetAssignment().GetServerId() || !s.st.Servers.Has(target))
+	}
 	if id := m.GetInstanceOf().GetAppId(); id != "" {
 		s.ownedBy(catalog.KindApp, id, s.st.Apps.Has(id))
 	} else {

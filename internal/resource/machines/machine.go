@@ -31,7 +31,8 @@ func checkPlaceable(l *placement.Ledger, m *catalogv1.Machine) error {
 	if err != nil {
 		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(m), err)
 	}
-	if on := m.GetRun().GetStartOn(); on != "" && at != on {
+	isFirstStart := m.GetAssignment().GetEpoch() == 0 // Later values of StartOn are only the controller's preference.
+	if on := m.GetRun().GetStartOn(); isFirstStart && on != "" && at != on {
 		return resource.Errorf(resource.ReasonNoCapacity,
 			"%s: server %s lacks the required memory, CPUs, labels, devices, hypervisor or acceleration: "+
 				"choose another server, or let the cluster choose",

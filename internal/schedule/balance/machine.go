@@ -51,6 +51,8 @@ func (b *balance) bestMachineMove(m *catalogv1.Machine, from, rule string) (best
 	barred := b.blockedTargets(from)
 	defer b.ledger.Exclude(barred)()
 	near := workload.ElsewhereDemand(b.st, m)
+	begun := near.First // This server is preparing the images for an earlier choice, which stands while it is worthwhile.
+	near.First, near.Prepared = "", ""
 	even := near
 	even.IgnoreLocality = true
 	demands := []placement.Demand{near, even}
@@ -58,7 +60,13 @@ func (b *balance) bestMachineMove(m *catalogv1.Machine, from, rule string) (best
 		even.First = b.idlest(m, from, barred)
 		demands = append(demands, even)
 	}
+	if even.First = begun; begun != "" {
+		demands = slices.Insert(demands, 0, even)
+	}
 	for _, d := range demands {
+		if ok && best.To == begun {
+			break
+		}
 		b.spent += len(b.loads)
 		to, err := b.ledger.Place(d)
 		if err != nil {

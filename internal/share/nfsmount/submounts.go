@@ -52,7 +52,7 @@ func ExposeSubmounts(pid int, dir string, warn func(error)) error {
 	}
 }
 
-// updateSubmounts binds the submounts that are new, and removes the bindings of those that have expired.
+// updateSubmounts binds new submounts, and removes the bindings of expired submounts.
 func updateSubmounts(pid int, table *os.File, dir string) error {
 	if _, err := table.Seek(0, io.SeekStart); err != nil {
 		return err

@@ -128,7 +128,7 @@ func (a *Attribute) isSize() bool {
 	return !a.Output && a.Field.Kind() == protoreflect.Uint64Kind && strings.Contains(a.Name, "bytes")
 }
 
-// IsFirstServer reports whether an attribute only says where a machine starts for the first time.
+// IsFirstServer reports whether an attribute only specifies where a machine starts for the first time.
 func (a *Attribute) IsFirstServer() bool {
 	return a.CreateOnly && schema.IsVMOnly(a.Field) && schema.RefersTo(a.Field).GetKind() == "server"
 }

@@ -14,7 +14,7 @@ import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
 import { appState, rollbackNotice } from "@/pages/apps/list";
 import { ObjectEvents } from "@/pages/events";
 import { Exec } from "@/pages/exec";
-import { machineAddresses, machineState } from "@/pages/machines/actions";
+import { failoverTarget, machineAddresses, machineState } from "@/pages/machines/actions";
 import { portNames } from "@/pages/machines/detail";
 import { Configuration, UsedBy, Yaml } from "@/pages/resource";
 import { WorkloadCharts } from "@/ui/charts";
@@ -65,6 +65,7 @@ function Instances({ app }: Props) {
           col.text("Instance", (i) => i.meta?.name),
           col.state((i) => machineState(i)),
           col.server((i) => i.status?.serverName),
+          col.text("Failover", (i) => failoverTarget(i)),
           col.text("Revision", (i) => i.status?.instanceOf?.revision, 90),
           col.text("Starts", (i) => i.status?.starts, 75),
           col.text("Address", (i) => machineAddresses(i)[0]),
