@@ -38,7 +38,7 @@ func (l *Leadership) Confirm(ctx context.Context) (term uint64, _ error) {
 		return 0, errDeposed
 	}
 	err := l.Embedded.Server.LinearizableReadNotify(ctx)
-	if errors.Is(err, etcderrors.ErrLeaderChanged) { // The read has joined a read that preceded this member's election.
+	if errors.Is(err, etcderrors.ErrLeaderChanged) { // The read has joined one that preceded this member's election.
 		err = l.Embedded.Server.LinearizableReadNotify(ctx)
 	}
 	if err != nil {

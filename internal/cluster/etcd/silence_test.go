@@ -173,8 +173,6 @@ func TestSilentStream(t *testing.T) {
 		"between heartbeats":      {nil, 1700, 60000, false},
 		"silent":                  {nil, 3000, 60000, true},
 		"awaiting a response":     {nil, 3000, 2900, false},
-		"between probes":          {nil, 4000, 4001, false},
-		"silent since it opened":  {nil, 5000, 5001, true},
 		"slow, with a long lease": {tenfold, 3000, 60000, false},
 		"dead, with a long lease": {tenfold, 30000, 60000, true},
 	} {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"golang.org/x/sys/unix"
 )
 
@@ -28,9 +27,6 @@ const (
 	// streamSilence is how long a Raft stream may receive no data before it is closed. It is well
 	// above etcd's link heartbeat interval of 1.7 s, and below the lease TTL.
 	streamSilence = 2250 * time.Millisecond
-	// A connection whose last data arrived within responseTime of its last request is not a stream, or is a new one. etcd reuses
-	// such connections for a probe every four seconds, which would otherwise cost a TLS handshake each.
-	responseTime = 50 * time.Millisecond
 	// streamCheckInterval is how often the streams are checked.
 	streamCheckInterval = 500 * time.Millisecond
 )
@@ -84,12 +80,8 @@ func closeIfStalled(fd int, ports map[int]bool, stalled func(*unix.TCPInfo) bool
 // A handshake that this server is too busy to continue looks the same. Closing it would cause another handshake, and so
 // sustain the overload. The limit therefore grows with the lease.
 func (s Scale) silent(info *unix.TCPInfo) bool {
-	heard, sent := time.Duration(info.Last_data_recv)*time.Millisecond, time.Duration(info.Last_data_sent)*time.Millisecond
-	limit := streamSilence
-	if sent-heard < responseTime {
-		limit = rafthttp.DefaultConnReadTimeout
-	}
-	return heard >= s.of(limit) && sent >= heard
+	heard := time.Duration(info.Last_data_recv) * time.Millisecond
+	return heard >= s.of(streamSilence) && info.Last_data_sent >= info.Last_data_recv
 }
 
 // remotePort returns the remote port of a TCP connection, or 0 if fd is not one.
