@@ -123,6 +123,7 @@ func BenchmarkLosses(b *testing.B) {
 	c.Argon(s, "image", "import", "tiny", harness.TinyImage(b))
 	c.Argon(s, "machine", "create", "m", "--image", "tiny", "--memory", "128MiB", "--replicas", "3")
 	home := c.ByName(c.Running(s, "m"))
+	last := "" // The server that failed in the previous round. As a leader, it would first wait out a grace period.
 	for _, kind := range kinds {
 		if *losses != "" && !slices.Contains(strings.Split(*losses, ","), kind.name) {
 			continue
@@ -130,7 +131,6 @@ func BenchmarkLosses(b *testing.B) {
 		b.Run(kind.name, func(b *testing.B) {
 			c := c.For(b)
 			var elsewhere []time.Duration
-			last := "" // the server that failed in the previous round
 			for range *rounds {
 				c.Healthy(home, "m")
 				// A server that has just restarted runs QEMU briefly to probe its hypervisor.

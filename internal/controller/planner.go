@@ -159,6 +159,7 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 }
 
 func (p *Planner) act(a Action) {
+	p.dropExcludedTargets(a.Put)
 	a.base = p.base
 	a.subject, a.lostServers = p.subject, p.assumed.of(a)
 	p.actions = append(p.actions, a)

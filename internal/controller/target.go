@@ -42,7 +42,7 @@ func (p *Planner) retarget(m *catalogv1.Machine) bool {
 func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
 	present := m.GetFailoverTarget().GetServerId()
 	switch {
-	case !workload.NeedsTarget(p.st, m):
+	case !workload.NeedsTarget(p.st, m) || workload.HasExcludedTarget(p.st, m):
 		return ""
 	case !record.HasGuest(m): // A new target must not compete with the workload's own start.
 		return present
@@ -53,6 +53,15 @@ func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
 		p.at(p.now.Truncate(targetRetryInterval).Add(targetRetryInterval))
 	}
 	return serverID
+}
+
+// dropExcludedTargets edits records that are about to be written, because any write may name a new image.
+func (p *Planner) dropExcludedTargets(records []proto.Message) {
+	for _, r := range records {
+		if m, ok := r.(*catalogv1.Machine); ok && workload.HasExcludedTarget(p.st, m) {
+			m.FailoverTarget = nil
+		}
+	}
 }
 
 // awaitsTarget reports whether a running workload must stay on its drained server, until its target has prepared the images.

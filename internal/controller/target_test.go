@@ -114,3 +114,25 @@ func TestBalanceWaitsForTheTarget(t *testing.T) {
 		t.Errorf("the instance is on %s, want %s", on, empty)
 	}
 }
+
+func TestExcludedTargetNeverLearnsOfTheNextImage(t *testing.T) {
+	r := newTargetCluster(t)
+	excluded, app := r.target(), updated(r.Apps.Get("g"), "v2")
+	app.Spec.ServerLabels = map[string]string{"vault": "yes"}
+	r.Servers.Get(r.home()).Meta.Labels = app.GetSpec().GetServerLabels()
+	r.only().Status.State = argonv1.MachineState_MACHINE_STATE_FAILED
+	r.Apps.Put("g", app)
+	writes := 0
+	for _, a := range r.plan(time.Second) {
+		for _, put := range a.Put {
+			if m, ok := put.(*catalogv1.Machine); ok {
+				if writes++; m.GetFailoverTarget().GetServerId() == excluded {
+					t.Errorf("%s, and keeps the target %s", a.Why, excluded)
+				}
+			}
+		}
+	}
+	if writes == 0 {
+		t.Error("the instance has not changed")
+	}
+}

@@ -165,7 +165,7 @@ func (p *Pass) planImage(id string, toRun, now bool) {
 		j.Run = func(ctx context.Context) error { return rc.deleteImage(ctx, id) }
 	}
 	if !now && (step == fetchToRun || step == unpack) {
-		p.advance[jobKey(id)] = j
+		p.advance[jobKey(id)] = advanceJob{j, image.GetMeta().GetProject()}
 		return
 	}
 	p.plan.Add(jobKey(id), j)

@@ -82,22 +82,32 @@ func (rc *Reconciler) trackProgress(id string) (report func(bytes int64), end fu
 	}
 }
 
-// planAdvanceJobs continues the running jobs that prepare images in advance, and adds more jobs up to the limit.
+// advanceJob prepares an image of a project in advance.
+type advanceJob struct {
+	reconcile.Job
+	project string
+}
+
+// planAdvanceJobs continues the running jobs that prepare images in advance, and adds more jobs up to the limit. A project has
+// one job at a time, so that its images cannot hold up those of other projects.
 func (p *Pass) planAdvanceJobs() {
-	free, waiting := maxAdvanceJobs, []string{}
+	busy, waiting := map[string]bool{}, []string{}
 	for _, key := range slices.Sorted(maps.Keys(p.advance)) {
 		switch retryAt, _ := p.plan.Failure(key); {
 		case p.plan.Running(key) != nil:
-			free--
-			p.plan.Add(key, p.advance[key])
+			busy[p.advance[key].project] = true
+			p.plan.Add(key, p.advance[key].Job)
 		case p.plan.Now.Before(retryAt): // The job keeps its backoff, and does not start.
-			p.plan.Add(key, p.advance[key])
+			p.plan.Add(key, p.advance[key].Job)
 		default:
 			waiting = append(waiting, key)
 		}
 	}
-	for _, key := range waiting[:min(max(free, 0), len(waiting))] {
-		p.plan.Add(key, p.advance[key])
+	for _, key := range waiting {
+		if j := p.advance[key]; len(busy) < maxAdvanceJobs && !busy[j.project] {
+			busy[j.project] = true
+			p.plan.Add(key, j.Job)
+		}
 	}
 }
 

@@ -84,13 +84,13 @@ type Pass struct {
 	rc   *Reconciler
 	plan *reconcile.Plan
 	// advance holds the jobs that prepare images in advance, by key.
-	advance map[string]reconcile.Job
+	advance map[string]advanceJob
 }
 
 // BeginPass locks the Reconciler until End. See package agent for the lock order.
 func (rc *Reconciler) BeginPass(plan *reconcile.Plan) *Pass {
 	rc.mu.Lock()
-	return &Pass{rc: rc, plan: plan, advance: map[string]reconcile.Job{}}
+	return &Pass{rc: rc, plan: plan, advance: map[string]advanceJob{}}
 }
 
 // End unlocks the Reconciler.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -65,5 +66,23 @@ func TestImageIsUnusableOnceDeletionStarts(t *testing.T) {
 		if during || after {
 			t.Errorf("result %v: usable during the deletion = %v, afterwards = %v", result, during, after)
 		}
+	}
+}
+
+func TestOneProjectCannotTakeAllAdvanceJobs(t *testing.T) {
+	env := reconcile.Env{Now: time.Now, Log: slog.New(slog.DiscardHandler)}
+	rc, runner, started := New(env, nil), reconcile.NewRunner(env), make(chan string, 4)
+	p := rc.BeginPass(runner.NewPlan())
+	defer p.End()
+	p.plan.Begin(catalog.NewState(), func(int64) bool { return true })
+	for _, key := range []string{"a1", "a2", "b1", "c1"} {
+		p.advance[key] = advanceJob{reconcile.Job{Run: func(context.Context) error { started <- key; return nil }}, key[:1]}
+	}
+	p.planAdvanceJobs()
+	p.plan.Execute(t.Context())
+	p.plan.End()
+	runner.Wait()
+	if got := []string{<-started, <-started}; len(started) > 0 || !slices.Contains(got, "a1") || !slices.Contains(got, "b1") {
+		t.Errorf("the jobs %v and %d more have started, want a1 and b1", got, len(started))
 	}
 }

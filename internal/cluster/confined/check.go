@@ -79,23 +79,29 @@ func (c checker) record(is named) (named, error) {
 		return apply(catalog.KindServer, c.st.Servers.Get(id), is, c.server)
 	case *catalogv1.Machine:
 		was := c.st.Machines.Get(id)
-		if was != nil && proto.Equal(is.GetSpec(), c.st.Visible(c.caller, was).(*catalogv1.Machine).GetSpec()) {
+		if visible := c.st.Visible(c.caller, was).(*catalogv1.Machine); visible != was {
 			is = proto.CloneOf(is) // A failover target has read the machine without its private fields.
-			is.Spec = was.GetSpec()
+			is.Spec = unredact(is.GetSpec(), visible.GetSpec(), was.GetSpec())
 		}
 		return apply(catalog.KindMachine, was, is, c.machine)
 	case *catalogv1.Volume:
 		return apply(catalog.KindVolume, c.st.Volumes.Get(id), is, c.volume)
 	case *catalogv1.Checkpoint:
-		return apply(catalog.KindCheckpoint, c.st.Checkpoints.Get(id), is, c.checkpoint)
+		was := c.st.Checkpoints.Get(id)
+		if visible := c.st.Visible(c.caller, was).(*catalogv1.Checkpoint); visible != was {
+			is = proto.CloneOf(is)
+			is.Machine = unredact(is.GetMachine(), visible.GetMachine(), was.GetMachine())
+		}
+		return apply(catalog.KindCheckpoint, was, is, c.checkpoint)
 	case *catalogv1.FloatingIP:
 		return apply(catalog.KindFloatingIP, c.st.FloatingIPs.Get(id), is, c.floatingIP)
 	case *catalogv1.Image:
 		was := c.st.Images.Get(id)
-		if is.GetSource() == "" { // The caller has read the image without its private fields.
-			is = proto.CloneOf(is)
-			is.Source, is.Config = was.GetSource(), was.GetConfig()
+		if is.GetSource() != "" {
+			return nil, denied("change field source of image %.64q", id)
 		}
+		is = proto.CloneOf(is) // The caller has read the image without its private fields.
+		is.Source, is.Config = was.GetSource(), was.GetConfig()
 		return apply(catalog.KindImage, was, is, c.image)
 	}
 	return nil, denied("update a record of an unknown kind")
@@ -108,6 +114,15 @@ func (c checker) floatingIP(was, _, next *catalogv1.FloatingIP) error {
 		return denied("change a floating IP that it does not have to release")
 	}
 	return nil
+}
+
+// unredact returns the stored form of a part of a record, if the caller has sent the part as it may see it. Any other value becomes
+// the visible form, which every rule refuses alike. The result of an update thus never confirms a guess of a private field.
+func unredact[T proto.Message](sent, visible, stored T) T {
+	if proto.Equal(sent, visible) {
+		return stored
+	}
+	return visible
 }
 
 // apply validates the update of one record with the given rule function.

@@ -300,6 +300,7 @@ func TestFailoverTargetReportsOnlyItsImages(t *testing.T) {
 		"status":     func(m *catalogv1.Machine) { m.Status.Reason = "x" },
 		"assignment": func(m *catalogv1.Machine) { m.Assignment.ServerId = "me" },
 		"spec":       func(m *catalogv1.Machine) { m.Spec.Container.Environment = []string{"A=b"} },
+		"guess":      func(m *catalogv1.Machine) { m.Spec = other.GetSpec() },
 		"target":     func(m *catalogv1.Machine) { m.FailoverTarget.ServerId = "other" },
 	} {
 		if _, err := checkUpdate(st, "me", []named{edit(&st.Machines, "m-other", change)}); err == nil {

@@ -214,7 +214,10 @@ func CanReceive(st *catalog.State, m *catalogv1.Machine, serverID string) error 
 
 // CheckServerLabels returns an error if a server lacks a label that a machine requires.
 func CheckServerLabels(m *catalogv1.Machine, s *argonv1.Server) error {
-	wanted := m.GetSpec().GetServerLabels()
+	return checkLabels(m.GetSpec().GetServerLabels(), s)
+}
+
+func checkLabels(wanted map[string]string, s *argonv1.Server) error {
 	for _, key := range slices.Sorted(maps.Keys(wanted)) {
 		if value, ok := s.GetMeta().GetLabels()[key]; !ok || value != wanted[key] {
 			return fmt.Errorf("server %s lacks the required label %s=%s", s.GetMeta().GetName(), key, wanted[key])

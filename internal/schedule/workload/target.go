@@ -21,3 +21,12 @@ func PlaceTarget(l *placement.Ledger, m *catalogv1.Machine) string {
 	serverID, _ := l.Place(d) // The cluster's survivability reports a lack of capacity.
 	return serverID
 }
+
+// HasExcludedTarget reports whether a workload's zone or labels exclude its failover target, which must then get no further image.
+func HasExcludedTarget(st *catalog.State, m *catalogv1.Machine) bool {
+	if m.GetFailoverTarget() == nil {
+		return false
+	}
+	d, target := Demand(st, m), st.Servers.Get(m.GetFailoverTarget().GetServerId())
+	return d.Zone != "" && !record.InZone(target, d.Zone) || checkLabels(d.Labels, target) != nil
+}

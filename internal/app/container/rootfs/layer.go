@@ -37,6 +37,8 @@ type unpacker struct {
 	observer io.Writer
 	// pathBytes is the memory that the paths of the current layer use.
 	pathBytes int
+	// lookups is the number of path components that were looked up beyond the allowance of the files.
+	lookups int
 	// created holds the paths that the current layer has created. Whiteouts must not remove them,
 	// because whiteouts apply only to lower layers.
 	created map[string]bool
@@ -354,7 +356,7 @@ func (u *unpacker) resolveDir(name string) (string, error) {
 		if len(next) > maxPathLength { // symlinks can lengthen a path
 			return "", errPathTooLong
 		}
-		if err := u.ctx.Err(); err != nil {
+		if err := u.countLookup(next); err != nil {
 			return "", err
 		}
 		about, err := u.root.Lstat(next)

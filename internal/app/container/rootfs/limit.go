@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/klauspost/compress/zstd"
@@ -22,6 +23,9 @@ var ErrTooLarge = errors.New("the image is too large for this server")
 // errTooManyFiles means that the paths of one layer exceed maxPathBytes.
 var errTooManyFiles = errors.New("the layer has too many files or too long paths; split it into several layers")
 
+// errTooManyLookups means that an image has exceeded freeLookups and lookupsPerFile.
+var errTooManyLookups = errors.New("the image has too many deeply nested directories or symbolic links")
+
 // errPathTooLong means that a path in an image exceeds maxPathLength.
 var errPathTooLong = fmt.Errorf("the path is longer than %d bytes", maxPathLength)
 
@@ -32,6 +36,8 @@ const (
 	// as its length plus pathOverhead, so a layer can have about a million files.
 	maxPathBytes = 256 << 20
 	pathOverhead = 128
+	// An image may look up freeLookups path components, and lookupsPerFile more for each of its files.
+	freeLookups, lookupsPerFile = 1 << 18, 1000
 	// maxZstdWindow limits the decoder's memory. It is the zstd tool's default limit.
 	maxZstdWindow = 128 << 20
 	zstdMagic     = "\x28\xb5\x2f\xfd"
@@ -119,7 +125,16 @@ func (u *unpacker) reserve(size int64) error {
 		return ErrTooLarge
 	}
 	u.left -= perFile + max(0, size)
+	u.lookups -= lookupsPerFile
 	return u.space.use(perFile)
+}
+
+// countLookup counts the time that the lookup of a path takes.
+func (u *unpacker) countLookup(path string) error {
+	if u.lookups += strings.Count(path, "/") + 1; u.lookups > freeLookups {
+		return errTooManyLookups
+	}
+	return u.ctx.Err()
 }
 
 // remember counts a file path toward maxPathBytes, because the path stays in memory until the image

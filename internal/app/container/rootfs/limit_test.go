@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -47,5 +48,17 @@ func TestLoadStopsCompressionBomb(t *testing.T) {
 	}
 	if _, err := rootfs.Load(path, rootfs.LoadOptions{Spool: t.TempDir(), MaxSpoolBytes: 100 << 10}); !errors.Is(err, rootfs.ErrTooLarge) {
 		t.Errorf("got %v, want ErrTooLarge", err)
+	}
+}
+
+func TestUnpackStopsEndlessLookups(t *testing.T) {
+	deep := strings.Repeat("d/", 200)
+	entries := []entry{{deep + "a/", ""}, {deep + "l9/", ""}}
+	for i := range 9 {
+		entries = append(entries, entry{fmt.Sprintf("%sl%d -> %sl%d", deep, i, strings.Repeat("a/../", 800), i+1), ""})
+	}
+	entries = append(entries, entry{deep + "l0/x/f", ""}, entry{deep + "l0/y/f", ""})
+	if _, err := unpack(t, imageOf(t, tarOf(t, entries...)), ampleLimit); err == nil {
+		t.Error("the image was unpacked")
 	}
 }
