@@ -78,11 +78,16 @@ func (st *State) ImagesNeededOn(serverID string) map[string]bool {
 	return ids
 }
 
-// TargetAfter returns a workload's failover target after its server has made a report. The target can only gain images, and keeps
-// its first error until it does. That bounds the writes with which a hostile server could make other changes of the record conflict.
+// TargetAfter returns a workload's failover target after its server has made a report. With its first error, a target can withdraw
+// images. Otherwise it can only gain images, and keeps its error until it does. That bounds the writes with which a hostile server
+// could make other changes of the record conflict.
 func (st *State) TargetAfter(m *catalogv1.Machine, report *catalogv1.FailoverTarget) *catalogv1.FailoverTarget {
 	was := m.GetFailoverTarget()
-	next := &catalogv1.FailoverTarget{ServerId: was.GetServerId(), Error: cmp.Or(was.GetError(), report.GetError())}
+	id, failed := was.GetServerId(), was.GetFailedServerIds()
+	if report.GetError() != "" && !slices.Contains(failed, id) {
+		was, failed = nil, append(slices.Clone(failed), id)
+	}
+	next := &catalogv1.FailoverTarget{ServerId: id, FailedServerIds: failed, Error: cmp.Or(was.GetError(), report.GetError())}
 	for _, id := range st.ImagesToRun(m) {
 		if slices.Contains(was.GetReadyImageIds(), id) {
 			next.ReadyImageIds = append(next.ReadyImageIds, id)
@@ -94,6 +99,11 @@ func (st *State) TargetAfter(m *catalogv1.Machine, report *catalogv1.FailoverTar
 		next.Error = ""
 	}
 	return next
+}
+
+// AwaitsTarget reports whether a workload has a failover target that lacks one of its images.
+func (st *State) AwaitsTarget(m *catalogv1.Machine) bool {
+	return m.GetFailoverTarget() != nil && !st.IsPrepared(m)
 }
 
 // IsPrepared reports whether a workload's failover target has all of the workload's images.

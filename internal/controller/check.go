@@ -27,7 +27,7 @@ const (
 )
 
 // check verifies incremental planning by periodically planning the whole catalog. This full plan
-// should never contain an action. An action indicates a bug: some planning rule depends on an input
+// should contain only untracked actions. Any other action indicates a bug: some planning rule depends on an input
 // that Planner does not track, so incremental planning would never have produced that action.
 type check struct {
 	log     *slog.Logger
@@ -76,7 +76,7 @@ func (c *check) missed(ctx context.Context, p *Planner, s planInput) []Action {
 		// action counts as missed only if it is still needed.
 		actions := p.Plan(s.st, catalog.Changes{Refs: f.records}, s.now, s.seen)
 		for i, a := range actions {
-			if !a.EventOnly {
+			if !a.EventOnly && !a.untracked {
 				c.log.Error(MissedMessage, "change", a.Why, "record", a.subject)
 				actions[i].Events = append(slices.Clone(a.Events), missedEvent(s.st.Cluster, a))
 			}

@@ -44,6 +44,8 @@ type Action struct {
 	replaced *catalogv1.Machine
 	// base is the state that the plan began with.
 	base *catalog.State
+	// untracked is set if the planner does not track all inputs of the action, and leaves some cases to the periodic check.
+	untracked bool
 	// serialize is set if the action needs catalog.Txn.Serialize.
 	serialize bool
 	// lostServers holds the servers that must still be lost when the action is committed.

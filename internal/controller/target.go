@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"fmt"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -20,6 +19,8 @@ const (
 	targetRetryInterval = 10 * time.Second
 	// prepareTimeout is how long a drain waits for failover targets, from its start.
 	prepareTimeout = 10 * time.Minute
+	// maxFailedTargets is the number of servers that may fail to prepare a workload before its image is taken for the cause.
+	maxFailedTargets = 3
 )
 
 // retarget updates a workload's failover target, and reports whether that has changed the record.
@@ -33,14 +34,17 @@ func (p *Planner) retarget(m *catalogv1.Machine) bool {
 	}
 	next, what := proto.CloneOf(m), "has no failover target"
 	if next.FailoverTarget = nil; to != "" {
-		next.FailoverTarget, what = &catalogv1.FailoverTarget{ServerId: to}, fmt.Sprintf("would fail over to %s", p.name(to))
+		next.FailoverTarget = &catalogv1.FailoverTarget{ServerId: to, FailedServerIds: m.GetFailoverTarget().GetFailedServerIds()}
+		what = "would fail over to " + p.name(to)
 	}
 	p.putMachine(m, next, what)
+	p.actions[len(p.actions)-1].untracked = true // Any change of any server can make another target the best one.
 	return true
 }
 
 func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
-	present := m.GetFailoverTarget().GetServerId()
+	target := m.GetFailoverTarget()
+	present := target.GetServerId()
 	switch {
 	case !workload.NeedsTarget(p.st, m) || workload.HasExcludedTarget(p.st, m):
 		return ""
@@ -48,6 +52,8 @@ func (p *Planner) nextTarget(m *catalogv1.Machine) (serverID string) {
 		return present
 	case present != "" && !placement.Alive(p.st, present) && !p.mustLeave(m) && !p.lostPastGrace(present):
 		return present // A reboot must not make other servers unpack all of its images.
+	case placement.Alive(p.st, present) && target.GetError() != "" && len(target.GetFailedServerIds()) >= maxFailedTargets:
+		return present
 	}
 	if serverID = workload.PlaceTarget(p.ledger, m); serverID == "" {
 		p.at(p.now.Truncate(targetRetryInterval).Add(targetRetryInterval))
@@ -68,25 +74,26 @@ func (p *Planner) dropExcludedTargets(records []proto.Message) {
 // A server that is shutting down cannot wait.
 func (p *Planner) awaitsTarget(m *catalogv1.Machine) bool {
 	drain := p.st.Servers.Get(m.GetAssignment().GetServerId()).GetDrain()
-	if !record.HasGuest(m) || drain == nil || drain.GetLeaving() || p.due(drain.GetSince(), prepareTimeout) {
+	if !record.HasGuest(m) || drain == nil || drain.GetLeaving() {
 		return false
 	}
-	return p.retarget(m) || p.isPreparing(m)
+	if p.retarget(m) {
+		return true
+	}
+	if err := workload.TargetFailure(p.st, m); err != nil {
+		p.reportCannotMove(m, err.Error())
+		return true
+	}
+	return p.st.AwaitsTarget(m) && !p.due(drain.GetSince(), prepareTimeout)
 }
 
 // preparesMove makes a server the target of a container that rebalancing would move there. It reports whether the move must wait.
 func (p *Planner) preparesMove(m *catalogv1.Machine, to string) bool {
 	if present := m.GetFailoverTarget().GetServerId(); present == "" || present == to || m.GetRun().GetStartOn() == to {
-		return p.isPreparing(m)
+		return p.st.AwaitsTarget(m)
 	}
 	next := proto.CloneOf(m)
 	next.Run.StartOn = to // PlaceTarget prefers this server.
 	p.putMachine(m, next, "is preparing to move to "+p.name(to))
 	return true
-}
-
-// isPreparing reports whether a workload has a target that is still expected to report its images.
-func (p *Planner) isPreparing(m *catalogv1.Machine) bool {
-	target := m.GetFailoverTarget()
-	return target != nil && target.GetError() == "" && !p.st.IsPrepared(m)
 }

@@ -66,7 +66,6 @@ func TestDrainWaitsForTheTarget(t *testing.T) {
 		wait   time.Duration
 	}{
 		"ready":  {&catalogv1.FailoverTarget{ReadyImageIds: []string{"i"}}, 0},
-		"failed": {&catalogv1.FailoverTarget{Error: "no space"}, 0},
 		"silent": {&catalogv1.FailoverTarget{}, prepareTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -134,5 +133,33 @@ func TestExcludedTargetNeverLearnsOfTheNextImage(t *testing.T) {
 	}
 	if writes == 0 {
 		t.Error("the instance has not changed")
+	}
+}
+
+func (r targetCluster) report(report *catalogv1.FailoverTarget) {
+	m := proto.CloneOf(r.only())
+	m.FailoverTarget = r.TargetAfter(m, report)
+	r.Machines.Put(m.GetMeta().GetId(), m)
+	r.advance(5 * time.Second)
+}
+
+func TestFailedTargetsAreAvoided(t *testing.T) {
+	r := newTargetCluster(t)
+	home, failed := r.home(), map[string]bool{}
+	r.report(&catalogv1.FailoverTarget{ReadyImageIds: []string{"i"}}) // The first error withdraws this.
+	for range 2 * maxFailedTargets {
+		failed[r.target()] = true
+		r.report(&catalogv1.FailoverTarget{Error: "no space"})
+	}
+	if len(failed) != maxFailedTargets {
+		t.Errorf("the targets were %v, want %d servers", failed, maxFailedTargets)
+	}
+	r.Servers.Get(home).Drain = &argonv1.Drain{Since: timestamppb.New(r.now)}
+	if r.advance(prepareTimeout + time.Minute); r.home() != home {
+		t.Fatal("a drain has moved the instance without a prepared target")
+	}
+	r.Leases.Delete(home)
+	if r.advance(5 * time.Second); r.home() == home || failed[r.home()] {
+		t.Errorf("the instance has failed over from %s to %s, although %v have failed", home, r.home(), failed)
 	}
 }

@@ -36,7 +36,10 @@ func (c Store) Has(_ context.Context, imageID string) (bool, error) {
 // Remove implements agent/image.Storage. It keeps an image that local replicas still read from.
 func (c Store) Remove(_ context.Context, imageID string) error {
 	return c.Replicas.RemoveImage(imageID, func() error {
-		return errors.Join(c.Images.Remove(imageID), rootfs.Remove(c.Apps.path(imageID)))
+		if err := rootfs.Remove(c.Apps.path(imageID)); err != nil {
+			return err // The deletion is retried only while the archive exists.
+		}
+		return c.Images.Remove(imageID)
 	})
 }
 

@@ -390,11 +390,20 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.Machine] {
 		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
 		}},
-		{Name: "failover", Value: workload.FailoverCell},
+		{Name: "failover", Value: failoverCell},
 		{Name: "reason", Value: func(v view) output.Cell {
 			return output.Plain(cmp.Or(instanceReason(v.GetStatus()), instanceNote(v)))
 		}},
 	}
+}
+
+// failoverCell shows an instance's failover target, and whether that server is ready.
+func failoverCell(m *argonv1.Machine) output.Cell {
+	target := m.GetStatus().GetFailoverTarget()
+	if target != "" && !m.GetStatus().GetFailoverReady() {
+		return output.Cell{Text: target + " (not ready)", Color: output.Yellow}
+	}
+	return output.Plain(target)
 }
 
 // instanceReason returns the reason for an instance's state. If there is no reason, it returns the

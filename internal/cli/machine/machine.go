@@ -119,7 +119,6 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "desired", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetStatus().GetDesired()))
 	}},
-	{Name: "failover target", Value: workload.FailoverCell},
 	{Name: "cpu usage", Value: func(v *argonv1.Machine) output.Cell {
 		if v.Status.CpuPercent == nil {
 			return output.Plain("")

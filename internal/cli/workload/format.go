@@ -47,12 +47,3 @@ func MachineState(m *argonv1.Machine) output.Cell {
 	}
 	return c
 }
-
-// FailoverCell shows a workload's failover target, and whether that server is ready.
-func FailoverCell(m *argonv1.Machine) output.Cell {
-	target := m.GetStatus().GetFailoverTarget()
-	if target != "" && !m.GetStatus().GetFailoverReady() {
-		return output.Cell{Text: target + " (not ready)", Color: output.Yellow}
-	}
-	return output.Plain(target)
-}

@@ -175,6 +175,13 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *catalogv1.Machine) 
 	if _, err := workload.Place(l, m); err != nil {
 		return "cannot move: " + err.Error()
 	}
+	if err := workload.TargetFailure(l.State(), m); err != nil {
+		return "cannot move: " + err.Error()
+	}
+	if l.State().AwaitsTarget(m) {
+		return "is queued to move, and waits for server " + resource.ServerName(l.State(), m.GetFailoverTarget().GetServerId()) +
+			" to unpack its image"
+	}
 	for other := range l.State().InstancesOf(m.GetInstanceOf().GetAppId()) {
 		if record.Healthy(m) && record.ToRun(other) && !record.Healthy(other) {
 			return "is queued to move, and waits for instance " + other.GetMeta().GetName() + " to become healthy"

@@ -27,7 +27,7 @@ func TargetWarnings(st *catalog.State, now time.Time) (w []Warning) {
 			why = "is still preparing the images"
 		}
 		for _, m := range resource.SortByName(st.MachinesFailingOverTo(s.GetMeta().GetId())) {
-			if isRecent(m, now) || alive && st.IsPrepared(m) {
+			if isRecent(m, now) || record.Stays(m) || alive && st.IsPrepared(m) {
 				continue
 			}
 			if names = append(names, record.QualifiedName(m)); alive && m.GetFailoverTarget().GetError() != "" {

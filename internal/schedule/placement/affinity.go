@@ -83,7 +83,7 @@ func (l *Ledger) without(t *chooser) (back func()) {
 // that carry external traffic to the workload.
 func (l *Ledger) RanksWorse(d Demand, there, here string) bool {
 	_ = l.candidates()
-	d.Volumes = nil
+	d.Volumes, d.Prepared = nil, ""
 	t := l.chooser(&d)
 	defer l.without(t)()
 	i, j := l.at(there), l.at(here)

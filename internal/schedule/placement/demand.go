@@ -79,6 +79,8 @@ type Demand struct {
 	On, First string
 	// Prepared is a server that has the workload's images. It wins among servers that differ only in their load.
 	Prepared string
+	// LastResort lists servers that are chosen only if no other server fits.
+	LastResort []string
 	// Scatter, if set, replaces the servers' loads with a hash of this key and the server. Placements that reserve nothing would
 	// otherwise all choose the same server.
 	Scatter string
@@ -102,6 +104,7 @@ var ErrNoKVM = errors.New("no available server has KVM")
 // Place chooses a server for a workload. An eligible server holds its lease, is neither a witness
 // nor drained, has enough free memory and CPUs, and meets the demand's other constraints. Place
 // returns First if it is eligible. Otherwise it prefers, in order:
+//   - a server that is not a LastResort;
 //   - a server with the machine's architecture and preferred hypervisor;
 //   - a server with the workload's ExternalBridges;
 //   - the server furthest from other instances of the app, and with the fewest of them;
@@ -144,7 +147,7 @@ func (l *Ledger) Place(d Demand) (serverID string, err error) {
 				near = append(near, l.all[n.place])
 			}
 		}
-		if best := take.best(near, must); best != nil && take.mismatch(best) == 0 {
+		if best := take.best(near, must); best != nil && take.mismatch(best) == 0 && !slices.Contains(d.LastResort, best.id()) {
 			return best.id(), nil
 		}
 	}
@@ -270,12 +273,14 @@ type rank struct {
 	// server. The load field is the server's utilization with the workload on it.
 	near uint64
 	load float64
-	// prepared is true for the server in Demand.Prepared.
-	prepared bool
+	// prepared and lastResort are true for the servers in the Demand's fields of those names.
+	prepared, lastResort bool
 }
 
 func (r *rank) less(o *rank) bool {
 	switch {
+	case r.lastResort != o.lastResort:
+		return o.lastResort
 	case r.mismatch != o.mismatch:
 		return r.mismatch < o.mismatch
 	case r.lacks != o.lacks:
@@ -296,6 +301,7 @@ func (r *rank) less(o *rank) bool {
 
 func (t *chooser) rank(c *candidate, r *rank) {
 	r.mismatch, r.load, r.prepared = t.mismatch(c), t.load(c), t.prepared == int(c.place)
+	r.lastResort = len(t.LastResort) > 0 && slices.Contains(t.LastResort, c.id())
 	if t.Scatter != "" {
 		r.load = float64(xxh3.HashStringSeed(c.id(), t.scatter))
 	}

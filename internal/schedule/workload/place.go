@@ -38,6 +38,9 @@ func Demand(st *catalog.State, m *catalogv1.Machine) placement.Demand {
 		NFSServer: needs.NFSServer, NFSClient: needs.NFSClient, CephFSGateway: needs.CephGateway, CephFSClient: needs.CephClient,
 		ExternalShares: sharerecord.ExternalOf(st, m.GetSpec()), Prepared: m.GetFailoverTarget().GetServerId(),
 	}
+	if d.LastResort = failedTargets(m); slices.Contains(d.LastResort, d.First) {
+		d.First = ""
+	}
 	if !record.IsContainer(m) {
 		d.Platform, d.Labels = PlatformOf(st, m), m.GetSpec().GetServerLabels()
 		d.NoEmulation = lacks(st, m, argonv1.HostAccess_HOST_ACCESS_EMULATION)

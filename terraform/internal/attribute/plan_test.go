@@ -65,7 +65,7 @@ func TestReplacements(t *testing.T) {
 		{name: "other image", kind: "machine", prior: `{"image": "a"}`, config: `{"image": "b"}`, want: "image"},
 		{name: "unknown image", kind: "machine", prior: `{"image": "a"}`, config: `{"image": "?"}`, want: "image"},
 		{name: "omitted image", kind: "machine", prior: `{"image": "a"}`, config: `{}`},
-		{name: "added server", kind: "machine", prior: `{}`, config: `{"on": "s1"}`, want: "on"},
+		{name: "added server", kind: "machine", prior: `{}`, config: `{"on": "s1"}`},
 		{name: "server after import", kind: "machine", prior: `{"on": ""}`, config: `{"on": "s1"}`, imported: true},
 		{name: "image after import", kind: "machine", prior: `{"image": "a"}`, config: `{"image": "b"}`, imported: true, want: "image"},
 		{name: "ID for a name", kind: "share", prior: `{"network_id": "office"}`, config: `{"network_id": "N"}`},

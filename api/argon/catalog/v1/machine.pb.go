@@ -193,9 +193,11 @@ type FailoverTarget struct {
 	// The workload's images that the server could start from at once.
 	ReadyImageIds []string `protobuf:"bytes,2,rep,name=ready_image_ids,json=readyImageIds,proto3" json:"ready_image_ids,omitempty"`
 	// Why the server has failed to prepare another image. It retries.
-	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// The servers that have reported an error as this workload's target, which may include the present one.
+	FailedServerIds []string `protobuf:"bytes,4,rep,name=failed_server_ids,json=failedServerIds,proto3" json:"failed_server_ids,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FailoverTarget) Reset() {
@@ -247,6 +249,13 @@ func (x *FailoverTarget) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *FailoverTarget) GetFailedServerIds() []string {
+	if x != nil {
+		return x.FailedServerIds
+	}
+	return nil
 }
 
 // MachineRun is the desired run state of a machine.
@@ -936,11 +945,12 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"originalId\x12'\n" +
 	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\x12=\n" +
 	"\x0frequired_grants\x18\f \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\x12I\n" +
-	"\x0ffailover_target\x18\r \x01(\v2 .argon.catalog.v1.FailoverTargetR\x0efailoverTarget\"k\n" +
+	"\x0ffailover_target\x18\r \x01(\v2 .argon.catalog.v1.FailoverTargetR\x0efailoverTarget\"\x97\x01\n" +
 	"\x0eFailoverTarget\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12&\n" +
 	"\x0fready_image_ids\x18\x02 \x03(\tR\rreadyImageIds\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xae\x02\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12*\n" +
+	"\x11failed_server_ids\x18\x04 \x03(\tR\x0ffailedServerIds\"\xae\x02\n" +
 	"\n" +
 	"MachineRun\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1d\n" +

@@ -14,7 +14,7 @@ import { appActions, appMenu, rollBackApp } from "@/pages/apps/actions";
 import { appState, rollbackNotice } from "@/pages/apps/list";
 import { ObjectEvents } from "@/pages/events";
 import { Exec } from "@/pages/exec";
-import { failoverTarget, machineAddresses, machineState } from "@/pages/machines/actions";
+import { machineAddresses, machineState } from "@/pages/machines/actions";
 import { portNames } from "@/pages/machines/detail";
 import { Configuration, UsedBy, Yaml } from "@/pages/resource";
 import { WorkloadCharts } from "@/ui/charts";
@@ -27,6 +27,10 @@ import { Table } from "@/ui/table";
 
 interface Props {
   app: Live<"app">;
+}
+
+function failoverTarget({ status }: Machine) {
+  return status?.failoverTarget && status.failoverTarget + (status.failoverReady ? "" : " (not ready)");
 }
 
 function Instances({ app }: Props) {

@@ -29,10 +29,6 @@ export function machineState(machine?: Machine): string {
 
 export const isSystemContainer = (m: Live<"machine">) => !!m.record.spec?.container?.system;
 
-export function failoverTarget({ status }: Pick<Machine, "status">): string | undefined {
-  return status?.failoverTarget && status.failoverTarget + (status.failoverReady ? "" : " (not ready)");
-}
-
 export function machineAddresses(machine?: Machine): string[] {
   return [
     ...new Set([

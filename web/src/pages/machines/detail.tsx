@@ -7,14 +7,7 @@ import { count } from "@/lib/format";
 import { resourcePath } from "@/lib/kind";
 import { ObjectEvents } from "@/pages/events";
 import { Exec } from "@/pages/exec";
-import {
-  failoverTarget,
-  isSystemContainer,
-  machineAddresses,
-  machineMenu,
-  machineState,
-  powerActions,
-} from "@/pages/machines/actions";
+import { isSystemContainer, machineAddresses, machineMenu, machineState, powerActions } from "@/pages/machines/actions";
 import { Checkpoints, MachineDisks, MachineNics, MachineSnapshots } from "@/pages/machines/devices";
 import { machines } from "@/pages/machines/form";
 import { Configuration, UsedBy, Yaml } from "@/pages/resource";
@@ -51,7 +44,6 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
         <Facts
           of={{
             Server: serverLink(machine.status.serverName),
-            "Failover target": failoverTarget(machine),
             Project: machine.project,
             Type: isSystemContainer(machine) && "System container",
             Acceleration: status?.acceleration ? Acceleration[status.acceleration] : "",
