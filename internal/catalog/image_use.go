@@ -83,11 +83,11 @@ func (st *State) ImagesNeededOn(serverID string) map[string]bool {
 // could make other changes of the record conflict.
 func (st *State) TargetAfter(m *catalogv1.Machine, report *catalogv1.FailoverTarget) *catalogv1.FailoverTarget {
 	was := m.GetFailoverTarget()
-	id, failed := was.GetServerId(), was.GetFailedServerIds()
-	if report.GetError() != "" && !slices.Contains(failed, id) {
-		was, failed = nil, append(slices.Clone(failed), id)
+	next := &catalogv1.FailoverTarget{ServerId: was.GetServerId(), Since: was.GetSince(), FailedServerIds: was.GetFailedServerIds()}
+	if report.GetError() != "" && !slices.Contains(next.GetFailedServerIds(), next.GetServerId()) {
+		was, next.FailedServerIds = nil, append(slices.Clone(next.GetFailedServerIds()), next.GetServerId())
 	}
-	next := &catalogv1.FailoverTarget{ServerId: id, FailedServerIds: failed, Error: cmp.Or(was.GetError(), report.GetError())}
+	next.Error = cmp.Or(was.GetError(), report.GetError())
 	for _, id := range st.ImagesToRun(m) {
 		if slices.Contains(was.GetReadyImageIds(), id) {
 			next.ReadyImageIds = append(next.ReadyImageIds, id)

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -21,6 +22,8 @@ const (
 	prepareTimeout = 10 * time.Minute
 	// maxFailedTargets is the number of servers that may fail to prepare a workload before its image is taken for the cause.
 	maxFailedTargets = 3
+	// failureMemory is how long those servers are avoided.
+	failureMemory = time.Hour
 )
 
 // retarget updates a workload's failover target, and reports whether that has changed the record.
@@ -28,15 +31,22 @@ func (p *Planner) retarget(m *catalogv1.Machine) bool {
 	if p.st.Cluster.GetSchemaVersion() < catalog.FailoverSchema {
 		return false
 	}
-	to := p.nextTarget(m)
-	if to == m.GetFailoverTarget().GetServerId() {
+	was, to, since := m.GetFailoverTarget(), p.nextTarget(m), timestamppb.New(p.now)
+	var target *catalogv1.FailoverTarget
+	var what string
+	switch failed := was.GetFailedServerIds(); {
+	case to == was.GetServerId() && (len(failed) == 0 || !p.due(was.GetSince(), failureMemory)):
 		return false
+	case to == was.GetServerId():
+		target, what = proto.CloneOf(was), "may try its failed targets again"
+		target.FailedServerIds, target.Since = nil, since
+	case to != "":
+		target, what = &catalogv1.FailoverTarget{ServerId: to, FailedServerIds: failed, Since: since}, "would fail over to "+p.name(to)
+	default:
+		what = "has no failover target"
 	}
-	next, what := proto.CloneOf(m), "has no failover target"
-	if next.FailoverTarget = nil; to != "" {
-		next.FailoverTarget = &catalogv1.FailoverTarget{ServerId: to, FailedServerIds: m.GetFailoverTarget().GetFailedServerIds()}
-		what = "would fail over to " + p.name(to)
-	}
+	next := proto.CloneOf(m)
+	next.FailoverTarget = target
 	p.putMachine(m, next, what)
 	p.actions[len(p.actions)-1].untracked = true // Any change of any server can make another target the best one.
 	return true

@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
@@ -161,5 +163,26 @@ func TestFailedTargetsAreAvoided(t *testing.T) {
 	r.Leases.Delete(home)
 	if r.advance(5 * time.Second); r.home() == home || failed[r.home()] {
 		t.Errorf("the instance has failed over from %s to %s, although %v have failed", home, r.home(), failed)
+	}
+}
+
+func TestFailedTargetIsTriedAgain(t *testing.T) {
+	r := newTargetCluster(t)
+	r.report(&catalogv1.FailoverTarget{Error: "no space"})
+	r.now = r.now.Add(failureMemory)
+	if r.advance(5 * time.Second); len(r.only().GetFailoverTarget().GetFailedServerIds()) > 0 {
+		t.Errorf("a server is still avoided: %v", r.only().GetFailoverTarget())
+	}
+}
+
+// The planner does not track everything that decides on a target, so a change that only the full check finds is no bug.
+func TestCheckRetargetsSilently(t *testing.T) {
+	r := newTargetCluster(t)
+	r.only().FailoverTarget = nil
+	c, s := &check{log: slog.New(slog.DiscardHandler)}, planInput{st: r.Relink(), now: r.now, seen: r.seen}
+	c.start(s)
+	c.running.Wait()
+	if found := c.missed(t.Context(), NewPlanner(), s); !changes(found) || slices.Contains(reasons(found), "plan-missed") {
+		t.Errorf("the check gave %v", found)
 	}
 }

@@ -196,8 +196,10 @@ type FailoverTarget struct {
 	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// The servers that have reported an error as this workload's target, which may include the present one.
 	FailedServerIds []string `protobuf:"bytes,4,rep,name=failed_server_ids,json=failedServerIds,proto3" json:"failed_server_ids,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// When the controller last chose the server or forgot the failed servers, which it does after an hour.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FailoverTarget) Reset() {
@@ -254,6 +256,13 @@ func (x *FailoverTarget) GetError() string {
 func (x *FailoverTarget) GetFailedServerIds() []string {
 	if x != nil {
 		return x.FailedServerIds
+	}
+	return nil
+}
+
+func (x *FailoverTarget) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
 	}
 	return nil
 }
@@ -945,12 +954,13 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"originalId\x12'\n" +
 	"\x0fmachine_version\x18\v \x01(\tR\x0emachineVersion\x12=\n" +
 	"\x0frequired_grants\x18\f \x03(\x0e2\x14.argon.v1.HostAccessR\x0erequiredGrants\x12I\n" +
-	"\x0ffailover_target\x18\r \x01(\v2 .argon.catalog.v1.FailoverTargetR\x0efailoverTarget\"\x97\x01\n" +
+	"\x0ffailover_target\x18\r \x01(\v2 .argon.catalog.v1.FailoverTargetR\x0efailoverTarget\"\xc9\x01\n" +
 	"\x0eFailoverTarget\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12&\n" +
 	"\x0fready_image_ids\x18\x02 \x03(\tR\rreadyImageIds\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12*\n" +
-	"\x11failed_server_ids\x18\x04 \x03(\tR\x0ffailedServerIds\"\xae\x02\n" +
+	"\x11failed_server_ids\x18\x04 \x03(\tR\x0ffailedServerIds\x120\n" +
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xae\x02\n" +
 	"\n" +
 	"MachineRun\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12\x1d\n" +
@@ -1041,11 +1051,11 @@ var file_argon_catalog_v1_machine_proto_goTypes = []any{
 	(*v1.InstanceOf)(nil),         // 10: argon.v1.InstanceOf
 	(v1.WorkloadKind)(0),          // 11: argon.v1.WorkloadKind
 	(v1.HostAccess)(0),            // 12: argon.v1.HostAccess
-	(v1.DesiredState)(0),          // 13: argon.v1.DesiredState
-	(*v1.Resume)(nil),             // 14: argon.v1.Resume
-	(v1.BootFrom)(0),              // 15: argon.v1.BootFrom
-	(v1.MachineState)(0),          // 16: argon.v1.MachineState
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(v1.DesiredState)(0),          // 14: argon.v1.DesiredState
+	(*v1.Resume)(nil),             // 15: argon.v1.Resume
+	(v1.BootFrom)(0),              // 16: argon.v1.BootFrom
+	(v1.MachineState)(0),          // 17: argon.v1.MachineState
 	(v1.Acceleration)(0),          // 18: argon.v1.Acceleration
 	(*v1.GuestInfo)(nil),          // 19: argon.v1.GuestInfo
 	(*v1.DiskSize)(nil),           // 20: argon.v1.DiskSize
@@ -1064,30 +1074,31 @@ var file_argon_catalog_v1_machine_proto_depIdxs = []int32{
 	11, // 6: argon.catalog.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
 	12, // 7: argon.catalog.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
 	1,  // 8: argon.catalog.v1.Machine.failover_target:type_name -> argon.catalog.v1.FailoverTarget
-	13, // 9: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	14, // 10: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	15, // 11: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	16, // 12: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	17, // 13: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	18, // 14: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	19, // 15: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	20, // 16: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	6,  // 17: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
-	7,  // 18: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
-	5,  // 19: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
-	21, // 20: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
-	22, // 21: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	23, // 22: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	17, // 23: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	24, // 24: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
-	17, // 25: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
-	16, // 26: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	17, // 27: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	13, // 9: argon.catalog.v1.FailoverTarget.since:type_name -> google.protobuf.Timestamp
+	14, // 10: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	15, // 11: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	16, // 12: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	17, // 13: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	13, // 14: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	18, // 15: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	19, // 16: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	20, // 17: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	6,  // 18: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
+	7,  // 19: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
+	5,  // 20: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
+	21, // 21: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
+	22, // 22: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	23, // 23: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	13, // 24: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	24, // 25: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	13, // 26: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
+	17, // 27: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	13, // 28: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_machine_proto_init() }
