@@ -78,7 +78,7 @@ func runCluster(b *testing.B, n int) {
 	if *separate && (*voters > 1 || stepSelected("rest") || stepSelected("rack")) {
 		b.Fatal("-separate supports one voter, and neither of the steps rest and rack")
 	}
-	time.Sleep(10 * time.Second) // let the leader finish its initial plans
+	time.Sleep(10*time.Second + r.GracePeriod()) // The leader finishes its initial plans, and stops waiting for late servers.
 	if stepSelected("rest") {
 		r.measureIdle()
 	}

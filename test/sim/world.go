@@ -20,6 +20,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/controller"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 )
@@ -395,4 +396,9 @@ func (w *World) Check() error {
 		errs = append(errs, errors.New(twice))
 	}
 	return errors.Join(errs...)
+}
+
+// GracePeriod returns how long the leader delays failovers after the servers have started.
+func (w *World) GracePeriod() time.Duration {
+	return controller.GracePeriod(w.firstVoter().view.State())
 }

@@ -109,6 +109,11 @@ type images struct {
 	cluster *Cluster
 }
 
+// Unpack only takes time, because simulated containers have no files.
+func (images) Unpack(ctx context.Context, _ string, _ func(int64)) error {
+	return backoff.Sleep(ctx, time.Second)
+}
+
 func (s images) Fetch(_ context.Context, i *catalogv1.Image, from []*argonv1.Server, _ func(int64, int64)) error {
 	id := i.GetMeta().GetId()
 	for _, server := range from {

@@ -1,6 +1,6 @@
 import { signal } from "@preact/signals";
 import { type ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { errorDetail, errorText, sessionEnded } from "@/api/client";
 import { can, isProjectScoped } from "@/api/session";
 import { live, names } from "@/api/store";
@@ -108,7 +108,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   }, []);
   // Escape discards input only if it is pressed twice.
   const [warnedAt, setWarnedAt] = useState<Values>();
-  useEffect(() => {
+  useLayoutEffect(() => {
     const warn = (event: Event) => {
       if (!Object.keys(input).length || warnedAt === input || busy) return;
       event.preventDefault();
