@@ -8102,6 +8102,10 @@ components:
             data port. They fall back to the server's main address if this field is empty or the dedicated
             address does not respond.
           type: string
+        dataNetworkDown:
+          description: The server reaches most voters only at their main addresses,
+            although it has a data address.
+          type: boolean
         dataPort:
           format: uint32
           type: integer

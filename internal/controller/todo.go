@@ -108,6 +108,7 @@ func (t todo) server(st *catalog.State, id string) {
 	}
 	for v := range st.VolumesOn(id) {
 		t.add(catalog.KindVolume, v.GetMeta().GetId())
+		t.targets(st, v.GetMeta().GetId())
 	}
 	for i := range st.ImagesOn(id) {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
@@ -155,11 +156,7 @@ func (t todo) volume(st *catalog.State, id string) {
 	if parent := v.GetBase().GetVolumeId(); parent != "" {
 		t.add(catalog.KindVolume, parent)
 	}
-	for m := range st.MachinesOf(id) {
-		if m.GetFailoverTarget() != nil { // The target follows the replicas.
-			t.add(catalog.KindMachine, m.GetMeta().GetId())
-		}
-	}
+	t.targets(st, id)
 	for c := range st.CheckpointsWith(id) {
 		t.add(catalog.KindCheckpoint, c.GetMeta().GetId())
 	}
@@ -167,5 +164,14 @@ func (t todo) volume(st *catalog.State, id string) {
 	// very many volumes, so planning it again whenever one of them changes would be too expensive.
 	if i := st.Images.Get(v.GetBase().GetImageId()); i.GetRemoving() {
 		t.add(catalog.KindImage, i.GetMeta().GetId())
+	}
+}
+
+// targets adds the workloads that use a volume and have a failover target, which follows the replicas.
+func (t todo) targets(st *catalog.State, volumeID string) {
+	for m := range st.MachinesOf(volumeID) {
+		if m.GetFailoverTarget() != nil {
+			t.add(catalog.KindMachine, m.GetMeta().GetId())
+		}
 	}
 }

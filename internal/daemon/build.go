@@ -310,7 +310,7 @@ func (s *server) newMeter(m *components, volumes *metrics.Volumes) *meter.Meter 
 }
 
 // newReporter constructs the component that keeps this server's record up to date.
-func (s *server) newReporter(m *components, link *redundancy.MainLink) *serverstatus.Reporter {
+func (s *server) newReporter(m *components, link *redundancy.Links) *serverstatus.Reporter {
 	hasNFSClient := capability.Cache(nfsmount.Available) // each check may run modprobe
 	return &serverstatus.Reporter{
 		ServerID: s.member.ID(), Store: m.store, View: m.view, Events: m.events, LinkChanged: link.Changed(),
@@ -325,7 +325,7 @@ func (s *server) newReporter(m *components, link *redundancy.MainLink) *serverst
 				Capacity: capacity, Used: used, Version: s.Version(),
 				Containment: s.Containment, Confinement: s.Confinement, NoOutboundReason: s.NoOutboundReason,
 				ClosedPorts: m.closed.List(), DirectoryProblem: s.ballast.Problem(), Proxy: m.proxy.Report(),
-				Bridges: m.networks.Bridges(), MainNetworkDown: link.Down(),
+				Bridges: m.networks.Bridges(), MainNetworkDown: link.MainDown(), DataNetworkDown: link.DataDown(),
 				Nics: m.networks.NICs(), Encryption: m.networks.Encryption(),
 				HostAddresses: agentnetwork.HostAddresses(s.Log), Inventory: m.devices.Inventory(),
 				BusyPercent: busy, CpuLevel: processor, CpuName: cpuName, Architecture: host.Architecture(),

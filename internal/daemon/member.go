@@ -130,7 +130,7 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 	close(s.ready)
 	keys := diskkeys.Client{Env: s.Env()}
 	g, ctx := errgroup.WithContext(ctx)
-	link := redundancy.NewMainLink(m.serverID, m.view.State, s.member.Paths)
+	link := redundancy.NewLinks(m.serverID, m.view.State, s.member.Paths)
 	for _, loop := range []func(context.Context) error{
 		func(ctx context.Context) error {
 			m.disks.AwaitKeys(ctx, keys, m.view.State().Servers.Get(m.serverID))

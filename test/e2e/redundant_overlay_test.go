@@ -36,6 +36,9 @@ func TestRedundantOverlays(t *testing.T) {
 		}
 		t.Logf("%s: both overlays work after %v", when, time.Since(began).Round(100*time.Millisecond))
 	}
+	warns := func(text string) {
+		c.Eventually("the status says: "+text, func() bool { return strings.Contains(c.Argon(c.S(1), "status"), text) })
+	}
 	setLink := func(ctx context.Context, up bool) error {
 		if up {
 			return c.S(2).Heal(ctx)
@@ -49,9 +52,11 @@ func TestRedundantOverlays(t *testing.T) {
 	for name, set := range map[string]func(context.Context, bool) error{"the main switch": c.SetMainSwitch, "a main link": setLink} {
 		must(t, set(t.Context(), false))
 		talks("without " + name)
+		warns("the main network is down on server")
 		must(t, set(t.Context(), true))
 		must(t, c.SetDataSwitch(t.Context(), false))
 		talks("without the data switch, after " + name)
+		warns("the data network is down on server")
 		must(t, c.SetDataSwitch(t.Context(), true))
 	}
 }

@@ -670,6 +670,8 @@ type Server struct {
 	ClockOffset *durationpb.Duration `protobuf:"bytes,78,opt,name=clock_offset,json=clockOffset,proto3" json:"clock_offset,omitempty"`
 	// The server reaches most voters only at their data addresses. Its overlay traffic then uses the data network too.
 	MainNetworkDown bool `protobuf:"varint,80,opt,name=main_network_down,json=mainNetworkDown,proto3" json:"main_network_down,omitempty"`
+	// The server reaches most voters only at their main addresses, although it has a data address.
+	DataNetworkDown bool `protobuf:"varint,81,opt,name=data_network_down,json=dataNetworkDown,proto3" json:"data_network_down,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1057,6 +1059,13 @@ func (x *Server) GetClockOffset() *durationpb.Duration {
 func (x *Server) GetMainNetworkDown() bool {
 	if x != nil {
 		return x.MainNetworkDown
+	}
+	return false
+}
+
+func (x *Server) GetDataNetworkDown() bool {
+	if x != nil {
+		return x.DataNetworkDown
 	}
 	return false
 }
@@ -2399,7 +2408,7 @@ var File_argon_v1_server_proto protoreflect.FileDescriptor
 
 const file_argon_v1_server_proto_rawDesc = "" +
 	"\n" +
-	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd9\x10\n" +
+	"\x15argon/v1/server.proto\x12\bargon.v1\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x85\x11\n" +
 	"\x06Server\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
@@ -2458,7 +2467,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x12firewall_conflicts\x18L \x03(\v2\x1e.argon.v1.HostFirewallConflictR\x11firewallConflicts\x12)\n" +
 	"\x04qemu\x18M \x01(\v2\x15.argon.v1.QemuSupportR\x04qemu\x12<\n" +
 	"\fclock_offset\x18N \x01(\v2\x19.google.protobuf.DurationR\vclockOffset\x12*\n" +
-	"\x11main_network_down\x18P \x01(\bR\x0fmainNetworkDownJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"\xa7\x01\n" +
+	"\x11main_network_down\x18P \x01(\bR\x0fmainNetworkDown\x12*\n" +
+	"\x11data_network_down\x18Q \x01(\bR\x0fdataNetworkDownJ\x04\b\x1a\x10\x1bJ\x04\b\x1c\x10\x1dJ\x04\b\x1e\x10\x1fJ\x04\b#\x10$J\x04\b&\x10*J\x04\b3\x104J\x04\b8\x109\"\xa7\x01\n" +
 	"\vQemuSupport\x12)\n" +
 	"\x10machine_versions\x18\x01 \x03(\tR\x0fmachineVersions\x12!\n" +
 	"\fcpu_features\x18\x02 \x03(\tR\vcpuFeatures\x12\x1d\n" +

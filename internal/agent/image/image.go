@@ -56,6 +56,9 @@ type imageUse struct {
 	// reason is not listed in the image's record. An app may run on every server, and thousands of
 	// servers cannot all write to one record.
 	run bool
+	// The recent field is set if the image is unpacked, and was in use within treeRetention. A workload that has left for a
+	// drain is likely to make this server its failover target.
+	recent bool
 	// The recordLost field is set if a recovery of the catalog may have lost the image's record.
 	recordLost bool
 }
@@ -75,6 +78,8 @@ func nextForImage(image *catalogv1.Image, serverID string, here, hasSource bool,
 		return noImageStep
 	case c == nil && here && image != nil && !image.GetRemoving() && !hasSource: // This may be the last copy.
 		return keepImage
+	case c == nil && here && use.recent:
+		return noImageStep
 	case c == nil && here:
 		return deleteImage
 	case c == nil && use.run && hasSource:
@@ -131,8 +136,10 @@ func (p *Pass) planImage(id string, toRun, now bool) {
 	from := p.imageSources(image)
 	use := imageUse{read: lineage.ImageInUse(p.plan.State, id, rc.ServerID), run: toRun}
 	use.recordLost = rc.observeRecord(p.plan.State, id)
+	expired := rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now)
+	use.recent = rc.unpacked[id] && !expired && image != nil && !image.GetRemoving()
 	step := nextForImage(image, rc.ServerID, rc.images[id], len(from) > 0, use)
-	if rc.images[id] && rc.idle.expired(image, use.run, p.plan.Now) && step == noImageStep {
+	if expired && step == noImageStep {
 		step = removeTree
 	}
 	if step == noImageStep && image != nil && rc.images[id] && rc.storage.Suspect(id) && !p.plan.Now.Before(rc.nextRepair[id]) {

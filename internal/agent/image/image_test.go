@@ -67,6 +67,7 @@ func TestNextForImage(t *testing.T) {
 		want         imageStep
 	}{
 		{"not requested", image(), false, true, none, noImageStep},
+		{"recently used", image(ready2), true, true, imageUse{recent: true}, noImageStep},
 		{"asked", image(asked), false, true, none, fetch},
 		{"requested, no source", image(asked), false, false, none, noImageStep},
 		{"fetched", image(asked), true, true, none, confirm},

@@ -114,7 +114,8 @@ func report(s, now *argonv1.Server) {
 	s.HostAddresses, s.HostRoutes = now.GetHostAddresses(), now.GetHostRoutes()
 	s.LinkMtu, s.FirewallConflicts = now.GetLinkMtu(), now.GetFirewallConflicts()
 	s.BusyPercent, s.ClockOffset = now.GetBusyPercent(), now.GetClockOffset()
-	s.Inventory, s.Proxy, s.MainNetworkDown = now.GetInventory(), now.GetProxy(), now.GetMainNetworkDown()
+	s.Inventory, s.Proxy = now.GetInventory(), now.GetProxy()
+	s.MainNetworkDown, s.DataNetworkDown = now.GetMainNetworkDown(), now.GetDataNetworkDown()
 	s.Architecture, s.CpuLevel, s.CpuName = now.GetArchitecture(), now.GetCpuLevel(), now.GetCpuName()
 }
 

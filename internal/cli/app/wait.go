@@ -236,9 +236,12 @@ func progressLine(app *argonv1.App) string {
 	if p := appplan.Blocker(app.GetStatus()); p != "" {
 		return line + " (" + p + ")"
 	}
-	for _, m := range app.GetStatus().GetInstances() {
-		if s := m.GetStatus(); s.GetState() == argonv1.MachineState_MACHINE_STATE_STARTING && s.GetReason() != "" {
-			return line + " (" + describeInstance(m) + ")"
+	for _, m := range app.GetStatus().GetInstances() { // The counts would push a figure in the reason off the terminal.
+		switch s := m.GetStatus(); {
+		case s.GetAwaitsImage():
+			return fmt.Sprintf("%s %s: %s", nounOf(app), app.GetMeta().GetName(), instanceNote(m))
+		case s.GetState() == argonv1.MachineState_MACHINE_STATE_STARTING && s.GetReason() != "":
+			return fmt.Sprintf("%s %s, instance %d: %s", nounOf(app), app.GetMeta().GetName(), s.GetInstanceOf().GetNumber(), s.GetReason())
 		}
 	}
 	return line

@@ -307,7 +307,7 @@ func parts(words []string) []devcluster.Part {
 
 func cutCommand(find findCluster) *cobra.Command {
 	var oneWay bool
-	cmd := linkCommand(find, "cut", "Cut the network links of a server, or between two servers",
+	cmd := linkCommand(find, "cut", "Cut a server off the main network, or off one other server",
 		`  argon dev cut s1
   argon dev cut s1 s2             # only between these two
   argon dev cut s1 s2 --one-way   # only from s1 to s2`,

@@ -67,7 +67,8 @@ func copyFacts(from, to *argonv1.Server) {
 	to.HostRoutes, to.LinkMtu, to.FirewallConflicts = from.HostRoutes, from.LinkMtu, from.FirewallConflicts
 	to.Bridges, to.Nics, to.Proxy = from.Bridges, from.Nics, from.Proxy
 	to.CertificateExpires, to.TrustedCas, to.IssuingCa = from.CertificateExpires, from.TrustedCas, from.IssuingCa
-	to.SecretKeyId, to.ClockOffset, to.MainNetworkDown = from.SecretKeyId, from.ClockOffset, from.MainNetworkDown
+	to.SecretKeyId, to.ClockOffset = from.SecretKeyId, from.ClockOffset
+	to.MainNetworkDown, to.DataNetworkDown = from.MainNetworkDown, from.DataNetworkDown
 }
 
 // mayChangeDrain reports whether a change to the drain field only announces the server's own

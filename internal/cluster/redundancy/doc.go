@@ -5,5 +5,5 @@
 // cluster. The results are informational. Package multipath fails connections over, and does not
 // depend on them.
 //
-// MainLink is each server's own verdict on its main link, from which the overlay networks choose their path.
+// Links holds each server's own verdicts, from which the overlay networks choose their path and the status warns.
 package redundancy

@@ -19,7 +19,7 @@ func TestMainLinkIsDown(t *testing.T) {
 		"no voter responds":          {[]multipath.Verdict{silent, silent}, true, true},
 		"the other network fails":    {[]multipath.Verdict{dataDown, dataDown}, true, false},
 	} {
-		if got := isDown(tc.voters, tc.was); got != tc.want {
+		if got := isDown(tc.voters, down, tc.was); got != tc.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}

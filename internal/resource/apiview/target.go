@@ -27,7 +27,7 @@ func TargetWarnings(st *catalog.State, now time.Time) (w []Warning) {
 			why = "is still preparing the images"
 		}
 		for _, m := range resource.SortByName(st.MachinesFailingOverTo(s.GetMeta().GetId())) {
-			if isRecent(m, now) || record.Stays(m) || alive && st.IsPrepared(m) {
+			if !record.HasGuest(m) || record.Stays(m) || alive && (isRecent(m, now) || st.IsPrepared(m)) {
 				continue
 			}
 			if names = append(names, record.QualifiedName(m)); alive && m.GetFailoverTarget().GetError() != "" {
@@ -43,5 +43,5 @@ func TargetWarnings(st *catalog.State, now time.Time) (w []Warning) {
 }
 
 func isRecent(m *catalogv1.Machine, now time.Time) bool {
-	return !record.HasGuest(m) || now.Sub(m.GetStatus().GetSince().AsTime()) < targetDelay
+	return now.Sub(m.GetStatus().GetSince().AsTime()) < targetDelay
 }

@@ -2,6 +2,7 @@ package apiview
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -66,7 +67,7 @@ func Warnings(st *catalog.State) []Warning {
 	}
 	hosts := kvmHosts(servers)
 	w = slices.Concat(w, Keyed("cpu-level", processorWarnings(st, hosts)...), defenseWarnings(st, hosts))
-	w = slices.Concat(w, downWarnings(st, servers), rejoinWarnings(st, servers), redundancyWarnings(servers))
+	w = slices.Concat(w, downWarnings(st, servers), rejoinWarnings(st, servers), redundancyWarnings(servers), linkWarnings(st, servers))
 	for _, v := range resource.SortByName(st.Volumes.Values()) {
 		w = append(w, withProject(v, volumeWarnings(st, v))...)
 	}
@@ -93,6 +94,25 @@ func withProject(subject record.Named, w []Warning) []Warning {
 				}
 			}
 		}
+	}
+	return w
+}
+
+// linkWarnings returns one warning for each of the two networks that live servers have lost.
+func linkWarnings(st *catalog.State, servers []*argonv1.Server) (w []Warning) {
+	lost := map[string][]string{}
+	for _, s := range servers {
+		switch {
+		case !st.Leases.Has(s.GetMeta().GetId()):
+		case s.GetMainNetworkDown():
+			lost["main"] = append(lost["main"], s.GetMeta().GetName())
+		case s.GetDataNetworkDown():
+			lost["data"] = append(lost["data"], s.GetMeta().GetName())
+		}
+	}
+	for _, network := range slices.Sorted(maps.Keys(lost)) {
+		w = append(w, Keyed(network+"-network-down", record.Hintf("the %s network is down on server %s: no redundant network is left",
+			network, strings.Join(resource.Abbreviate(lost[network], maxNames), ", ")))...)
 	}
 	return w
 }
