@@ -1440,6 +1440,7 @@ components:
       - CAPABILITY_QEMU_PPC
       - CAPABILITY_QEMU_HPPA
       - CAPABILITY_QEMU_ALPHA
+      - CAPABILITY_FAULT_TOLERANCE
       type: string
     CatalogUsage:
       description: CatalogUsage describes the catalog's space usage.
@@ -3465,6 +3466,7 @@ components:
       - FAILOVER_POLICY_RESTART
       - FAILOVER_POLICY_RESUME
       - FAILOVER_POLICY_STAY
+      - FAILOVER_POLICY_CONTINUE
       type: string
     Fault:
       description: |-
@@ -5778,6 +5780,8 @@ components:
           items:
             type: string
           type: array
+        protection:
+          $ref: '#/components/schemas/Protection'
         reason:
           description: A one-line reason for the state.
           type: string
@@ -6705,6 +6709,29 @@ components:
           type: string
         volume:
           $ref: '#/components/schemas/Volume'
+      type: object
+    Protection:
+      description: Protection says whether a fault-tolerant machine would survive
+        the loss of its server without a reboot.
+      properties:
+        addedLatency:
+          description: The mean delay that the protection adds to the machine's outgoing
+            packets.
+          format: protobuf-duration
+          type: string
+        protected:
+          type: boolean
+        reason:
+          description: Why the machine is not protected.
+          type: string
+        since:
+          description: When the machine became protected.
+          format: date-time
+          type: string
+        standby:
+          description: The server that holds the standby, or is receiving it. Empty
+            if there is none.
+          type: string
       type: object
     ProxyStatus:
       description: ProxyStatus describes the process that serves routes on a server.

@@ -42,7 +42,9 @@ type Options struct {
 	// Hypervisors holds the drivers that run this server's workloads.
 	Hypervisors hypervisor.Registry
 	Transport   machine.Transport
-	Now         func() time.Time
+	// FaultTolerant is machine.Options.FaultTolerant.
+	FaultTolerant bool
+	Now           func() time.Time
 	// Tick is the maximum interval between reconcile passes. Work that becomes due with time, and
 	// not because of a change, is therefore delayed by at most one Tick. Guest status is also
 	// polled at this interval. Zero means one second.
@@ -96,7 +98,8 @@ func New(o Options) *Agent {
 	a.machines = machine.New(env, a.jobs, machine.Options{
 		Volumes: a.volumes, Ports: o.Ports, Networks: o.Networks, Dirs: o.Dirs, Seeds: o.Seeds, Devices: o.Devices,
 		ImagePath: o.ImagePath, Hypervisors: o.Hypervisors, Transport: o.Transport, StartLimit: o.StartLimit,
-		PauseTimeout: o.PauseTimeout,
+		FaultTolerant: o.FaultTolerant,
+		PauseTimeout:  o.PauseTimeout,
 	})
 	a.shutdown = shutdown.New(env, a.machines, o.Identity)
 	return a
@@ -127,6 +130,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		timer.Reset(next)
 		if a.waitForWork(ctx, timer.C, changed, feed, interest); ctx.Err() != nil {
 			a.jobs.Wait()
+			a.machines.CloseStandbys()
 			a.volumes.DetachAll(context.WithoutCancel(ctx))
 			return ctx.Err()
 		}

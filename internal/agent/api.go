@@ -2,11 +2,13 @@ package agent
 
 import (
 	"context"
+	"net"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance"
 )
 
 // Load describes the jobs and guests that an agent is handling at one moment.
@@ -64,3 +66,11 @@ func (a *Agent) Leave(ctx context.Context, timeout time.Duration) { a.shutdown.L
 
 // Arrive records that the server has started. See shutdown.Coordinator.Arrive.
 func (a *Agent) Arrive(ctx context.Context) error { return a.shutdown.Arrive(ctx) }
+
+// AcceptStandby implements transport.Transport.Standby.
+func (a *Agent) AcceptStandby(ctx context.Context, from, id string) (func(context.Context, net.Conn) error, error) {
+	return a.machines.AcceptStandby(ctx, from, id)
+}
+
+// Protections returns the figures of the fault-tolerant machines that stream to a standby from this server, by machine ID.
+func (a *Agent) Protections() map[string]faulttolerance.Stats { return a.machines.Protections() }

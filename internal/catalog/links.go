@@ -25,6 +25,7 @@ func toCheckpoint(id string) string              { return "checkpoint/" + id }
 func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toFailoverTarget(serverID string) string    { return "failover-target/" + serverID }
+func toStandby(serverID string) string           { return "standby/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
@@ -183,6 +184,9 @@ func machineLinks(m *catalogv1.Machine) []string {
 	if id := m.GetFailoverTarget().GetServerId(); id != "" {
 		links = append(links, toFailoverTarget(id))
 	}
+	if id := record.StandbyServer(m); id != "" {
+		links = append(links, toStandby(id))
+	}
 	return links
 }
 
@@ -310,6 +314,11 @@ func (st *State) AppsEverywhere() iter.Seq[*catalogv1.App] {
 // MachinesFailingOverTo yields the workloads whose failover target is a server.
 func (st *State) MachinesFailingOverTo(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toFailoverTarget(serverID))
+}
+
+// MachinesWithStandbyOn yields the machines that have their standby on a server.
+func (st *State) MachinesWithStandbyOn(serverID string) iter.Seq[*catalogv1.Machine] {
+	return st.Machines.Linked(toStandby(serverID))
 }
 
 // MachinesFrom yields the machines that are moving off a server and have not yet arrived elsewhere.

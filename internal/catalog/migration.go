@@ -36,6 +36,7 @@ var migrations = [...]migration{
 	{}, // PatchedBackupsSchema converts nothing.
 	{}, // Nor does EncryptionSchema.
 	{}, // Nor does FailoverSchema.
+	{}, // Nor does FaultToleranceSchema.
 }
 
 // PatchedBackupsSchema is the first version whose binaries all read backups with patches.
@@ -46,6 +47,9 @@ const EncryptionSchema = 6
 
 // FailoverSchema is the first version whose binaries all act as failover targets.
 const FailoverSchema = 7
+
+// FaultToleranceSchema is the first version whose binaries all respect a standby.
+const FaultToleranceSchema = 8
 
 // useStandardMethods lets the leader follow the tasks that former RPCs have started.
 func useStandardMethods(r Record) {

@@ -62,9 +62,11 @@ func computeScope(st *State, serverID string, volumeIDs []string) serverScope {
 			c.machine(m)
 		}
 	}
-	c.links[toFailoverTarget(serverID)] = struct{}{}
-	for m := range st.MachinesFailingOverTo(serverID) {
-		c.machineImages(m)
+	for _, link := range []string{toFailoverTarget(serverID), toStandby(serverID)} {
+		c.links[link] = struct{}{}
+		for m := range st.Machines.Linked(link) {
+			c.machineImages(m)
+		}
 	}
 	for v := range st.VolumesOn(serverID) {
 		c.volume(v.GetMeta().GetId())
@@ -135,6 +137,7 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	c.links[toMachine(id)] = struct{}{}
 	a := m.GetAssignment()
 	c.addLeases(a.GetServerId(), a.GetMigration().GetToServerId(), a.GetMove().GetFromServerId(), a.GetLastServerId())
+	c.addLeases(record.StandbyServer(m))
 	if m.GetInstanceOf() == nil {
 		c.startOrder(m.GetMeta().GetProject())
 	}

@@ -36,6 +36,10 @@ func (p *Planner) machine(m *catalogv1.Machine) {
 			return
 		}
 	}
+	if record.StandbyOf(m).GetPhase() == record.StandbyAbandoned && placement.Alive(p.st, on) {
+		p.guestLost(m)
+		return
+	}
 	step := workload.Next(asWorkload(m), workload.Server{Lost: on != "" && p.lost(on), Drained: p.mustLeave(m)})
 	if p.skipsTakeover(m, step) && p.waitsForPromises(m) {
 		return
@@ -60,7 +64,7 @@ func (p *Planner) machine(m *catalogv1.Machine) {
 			p.beginMove(m)
 		}
 	case workload.Stay:
-		if !p.retarget(m) {
+		if !p.protect(m) && !p.retarget(m) {
 			p.relocate(m)
 		}
 	}
@@ -146,7 +150,7 @@ func (p *Planner) place(m *catalogv1.Machine) {
 		p.putMachine(m, next, "is waiting: "+waits, events...)
 		return
 	}
-	if p.waitsForReplicas(m) {
+	if p.waitsForReplicas(m) || p.takeOver(m, next, prefix, events) {
 		return
 	}
 	placed, policyEvents := p.onFailure(next)

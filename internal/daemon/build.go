@@ -243,8 +243,8 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		Devices:     m.devices,
 		ImagePath:   m.images.VerifiedPath,
 		Hypervisors: m.hypervisors,
-		Transport:   m.transport,
-		Passed:      s.metrics.Passed, StartLimit: s.StartLimit,
+		Transport:   m.transport, FaultTolerant: s.faultTolerant,
+		Passed: s.metrics.Passed, StartLimit: s.StartLimit,
 		Now: time.Now, Log: s.Log,
 	})
 	m.fence = fence.New(fence.Options{
@@ -261,6 +261,8 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Spoofing{
 		ServerID: id, State: m.view.State, Read: m.networks.SpoofedPackets,
+	}, metrics.Protection{
+		ServerID: id, State: m.view.State, Read: m.agent.Protections,
 	}, metrics.Routes{State: m.view.State, Read: m.proxy.Stats}, metrics.Parts{
 		ServerID: id, State: m.view.State, Behind: m.view.Behind,
 		Load: m.agent.Load, Events: m.events.Len, Fencing: m.fence.Stats,
@@ -295,7 +297,10 @@ func (s *server) newTransport(m *components) *transport.Transport {
 			return m.peers.DialData(ctx, serverID, transport.ALPN)
 		},
 		Awaits: func(ctx context.Context, from, guestID string) error { return m.agent.Awaits(ctx, from, guestID) },
-		Dir:    s.paths.machine, Log: s.Log,
+		Standby: func(ctx context.Context, from, id string) (transport.Receiver, error) {
+			return m.agent.AcceptStandby(ctx, from, id)
+		},
+		Dir: s.paths.machine, Log: s.Log,
 	}
 }
 
@@ -336,6 +341,7 @@ func (s *server) newReporter(m *components, link *redundancy.Links) *serverstatu
 			record.SetCapability(observed, record.CapContainers, s.runner != nil && app.CheckSupported() == nil)
 			record.SetCapability(observed, record.CapRBDClient, rbd.Available())
 			record.SetCapability(observed, record.CapCephServer, s.services != nil && deploy.Available())
+			record.SetCapability(observed, record.CapFaultTolerance, s.faultTolerant)
 			record.SetCapability(observed, record.CapTPM, tpm.Available())
 			record.SetCapability(observed, record.CapCephFSClient, cephmount.Available())
 			record.SetCapability(observed, record.CapCephFSGateway, fileserver.CephAvailable())

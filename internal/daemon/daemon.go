@@ -83,6 +83,8 @@ type Options struct {
 	fdStore storage.FDStore
 	// services runs Ceph's daemons and the proxy. It is nil if this server cannot run them.
 	services proc.ServiceRunner
+	// faultTolerant is set if this server can run fault-tolerant machines.
+	faultTolerant bool
 	// blockCeph is cephnode.Reconciler.BlockPorts.
 	blockCeph func(bool, []netip.Addr) error
 	// The runner field runs the processes of app instances. The guests field gives access to the

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
+	"github.com/argon-cluster/argon/internal/host/dirtypages"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
@@ -85,12 +86,12 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	defer closeXen()
 	driver := qemu.New(qemu.Options{
 		Binary: qemuBinary, Runner: o.users.Runner(machines, machine.MachineOf), Dir: p.machine, Credential: o.users.Credential,
-		SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoOutbound: o.NoOutboundReason != "", Log: o.Log,
+		Files: g, SpoolDir: p.spool(), TPM: []string{"/proc/self/exe", "tpm"}, NoOutbound: o.NoOutboundReason != "", Log: o.Log,
 	})
 	defer driver.Close()
 	o.Hypervisor, o.fdStore, o.runner, o.guests = driver, g, instances, g
 	if os.Geteuid() == 0 && g.Supports("services") {
-		o.services = g
+		o.services, o.faultTolerant = g, dirtypages.Supported() == nil
 	}
 
 	missing := map[string]func(context.Context) bool{}

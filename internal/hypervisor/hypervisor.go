@@ -60,6 +60,8 @@ type Spec struct {
 	CPUSet []int
 	// HugePageBytes is the size of the huge pages that back the memory, or 0 for normal pages.
 	HugePageBytes int64
+	// Trackable prepares the guest for Trackable.Track. It requires a Continuer, and excludes huge pages and memory hotplug.
+	Trackable bool
 	// HostDevices are passed through to the guest.
 	HostDevices []HostDevice
 	// Disks lists the disks, starting with the boot disk.

@@ -38,7 +38,7 @@ func checkQueuesAndBalloon(c *harness.Cluster, home *devcluster.Server) {
 		c.T.Fatalf("the NIC lacks a working queue for each vCPU:\n%s", console.Output())
 	}
 	mebibytes := func(metric string) float64 {
-		found := regexp.MustCompile(`argon_workload_` + metric + `\{.*"web".*\} (\S+)`).FindStringSubmatch(metricsOf(c, home))
+		found := regexp.MustCompile(`argon_workload_` + metric + `\{.*"web".*\} (\S+)`).FindStringSubmatch(c.Metrics(home))
 		if found == nil {
 			return 0
 		}

@@ -3,9 +3,6 @@ package e2e_test
 import (
 	"context"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +10,6 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -113,7 +109,7 @@ func checkLinkReports(c *harness.Cluster, network string, servers int, set func(
 		began := time.Now()
 		must(c.T, set(c.T.Context(), step.up))
 		want := fmt.Sprintf("argon_cluster_failed_links{network=%q} %d\n", network, step.failed)
-		c.Eventually("the leader exports "+want, func() bool { return strings.Contains(metricsOf(c, leaderOf(c, c.S(1))), want) })
+		c.Eventually("the leader exports "+want, func() bool { return strings.Contains(c.Metrics(leaderOf(c, c.S(1))), want) })
 		c.Eventually(step.reason+" is recorded for the "+network+" network", func() bool {
 			return slices.ContainsFunc(c.Events(c.S(1), step.reason, began), func(e *argonv1.Event) bool {
 				c.T.Logf("%s: %s", e.GetReason(), e.GetMessage())
@@ -157,25 +153,9 @@ func leaseMargins(c *harness.Cluster) (all []leaseMargin) {
 	return all
 }
 
-// metricsOf scrapes a server's metrics.
-func metricsOf(c *harness.Cluster, s *devcluster.Server) string {
-	c.T.Helper()
-	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
-	}}
-	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, "http://argon/metrics", nil)
-	must(c.T, err)
-	res, err := socket.RoundTrip(req)
-	must(c.T, err)
-	defer res.Body.Close()
-	text, err := io.ReadAll(res.Body)
-	must(c.T, err)
-	return string(text)
-}
-
 func leaseMarginOf(c *harness.Cluster, s *devcluster.Server) leaseMargin {
 	c.T.Helper()
-	text, margin := metricsOf(c, s), leaseMargin{}
+	text, margin := c.Metrics(s), leaseMargin{}
 	for line := range strings.Lines(text) {
 		var bound string
 		var count int

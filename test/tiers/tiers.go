@@ -85,6 +85,8 @@ var Long = []string{
 	"TestBurnIn",
 	// This test needs SeaweedFS.
 	"TestBackupRemoteTargets",
+	// Fault-tolerant machines, with many operations and with Debian.
+	"TestFaultToleranceLifecycle", "TestFaultToleranceOnDebian",
 	// Outages that last for minutes in total.
 	"TestOutages", "TestShareFailover", "TestStopDuringSlowMigration", "TestStallingVoters",
 }

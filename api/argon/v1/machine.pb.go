@@ -1045,6 +1045,9 @@ const (
 	// Never fence the machine, and never start it on another server unless an operator confirms that
 	// its server is powered off.
 	FailoverPolicy_FAILOVER_POLICY_STAY FailoverPolicy = 3
+	// Keep a standby of the virtual machine on a second server, and continue there with the guest's memory and connections. While
+	// the machine has no standby, it restarts. This is a preview.
+	FailoverPolicy_FAILOVER_POLICY_CONTINUE FailoverPolicy = 4
 )
 
 // Enum value maps for FailoverPolicy.
@@ -1054,12 +1057,14 @@ var (
 		1: "FAILOVER_POLICY_RESTART",
 		2: "FAILOVER_POLICY_RESUME",
 		3: "FAILOVER_POLICY_STAY",
+		4: "FAILOVER_POLICY_CONTINUE",
 	}
 	FailoverPolicy_value = map[string]int32{
 		"FAILOVER_POLICY_UNSPECIFIED": 0,
 		"FAILOVER_POLICY_RESTART":     1,
 		"FAILOVER_POLICY_RESUME":      2,
 		"FAILOVER_POLICY_STAY":        3,
+		"FAILOVER_POLICY_CONTINUE":    4,
 	}
 )
 
@@ -1424,6 +1429,8 @@ type MachineStatus struct {
 	FailoverTarget string `protobuf:"bytes,43,opt,name=failover_target,json=failoverTarget,proto3" json:"failover_target,omitempty"`
 	// The failover target is alive, and has all of the images.
 	FailoverReady bool `protobuf:"varint,44,opt,name=failover_ready,json=failoverReady,proto3" json:"failover_ready,omitempty"`
+	// Set for a running machine with the failover policy CONTINUE.
+	Protection    *Protection `protobuf:"bytes,45,opt,name=protection,proto3" json:"protection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1766,6 +1773,94 @@ func (x *MachineStatus) GetFailoverReady() bool {
 	return false
 }
 
+func (x *MachineStatus) GetProtection() *Protection {
+	if x != nil {
+		return x.Protection
+	}
+	return nil
+}
+
+// Protection says whether a fault-tolerant machine would survive the loss of its server without a reboot.
+type Protection struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Protected bool                   `protobuf:"varint,1,opt,name=protected,proto3" json:"protected,omitempty"`
+	// The server that holds the standby, or is receiving it. Empty if there is none.
+	Standby string `protobuf:"bytes,2,opt,name=standby,proto3" json:"standby,omitempty"`
+	// When the machine became protected.
+	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	// The mean delay that the protection adds to the machine's outgoing packets.
+	AddedLatency *durationpb.Duration `protobuf:"bytes,4,opt,name=added_latency,json=addedLatency,proto3" json:"added_latency,omitempty"`
+	// Why the machine is not protected.
+	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Protection) Reset() {
+	*x = Protection{}
+	mi := &file_argon_v1_machine_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Protection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Protection) ProtoMessage() {}
+
+func (x *Protection) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_v1_machine_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Protection.ProtoReflect.Descriptor instead.
+func (*Protection) Descriptor() ([]byte, []int) {
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Protection) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
+}
+
+func (x *Protection) GetStandby() string {
+	if x != nil {
+		return x.Standby
+	}
+	return ""
+}
+
+func (x *Protection) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Protection) GetAddedLatency() *durationpb.Duration {
+	if x != nil {
+		return x.AddedLatency
+	}
+	return nil
+}
+
+func (x *Protection) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // InstanceOf identifies an instance of an app.
 type InstanceOf struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1804,7 +1899,7 @@ type InstanceOf struct {
 
 func (x *InstanceOf) Reset() {
 	*x = InstanceOf{}
-	mi := &file_argon_v1_machine_proto_msgTypes[2]
+	mi := &file_argon_v1_machine_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1911,7 @@ func (x *InstanceOf) String() string {
 func (*InstanceOf) ProtoMessage() {}
 
 func (x *InstanceOf) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[2]
+	mi := &file_argon_v1_machine_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1924,7 @@ func (x *InstanceOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceOf.ProtoReflect.Descriptor instead.
 func (*InstanceOf) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{2}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *InstanceOf) GetAppId() string {
@@ -1930,7 +2025,7 @@ type TaskResult struct {
 
 func (x *TaskResult) Reset() {
 	*x = TaskResult{}
-	mi := &file_argon_v1_machine_proto_msgTypes[3]
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2037,7 @@ func (x *TaskResult) String() string {
 func (*TaskResult) ProtoMessage() {}
 
 func (x *TaskResult) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[3]
+	mi := &file_argon_v1_machine_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2050,7 @@ func (x *TaskResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskResult.ProtoReflect.Descriptor instead.
 func (*TaskResult) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{3}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TaskResult) GetCode() int32 {
@@ -2090,7 +2185,7 @@ type MachineSpec struct {
 
 func (x *MachineSpec) Reset() {
 	*x = MachineSpec{}
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2102,7 +2197,7 @@ func (x *MachineSpec) String() string {
 func (*MachineSpec) ProtoMessage() {}
 
 func (x *MachineSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[4]
+	mi := &file_argon_v1_machine_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2115,7 +2210,7 @@ func (x *MachineSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MachineSpec.ProtoReflect.Descriptor instead.
 func (*MachineSpec) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{4}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MachineSpec) GetCpus() uint32 {
@@ -2441,7 +2536,7 @@ type DirectBoot struct {
 
 func (x *DirectBoot) Reset() {
 	*x = DirectBoot{}
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2548,7 @@ func (x *DirectBoot) String() string {
 func (*DirectBoot) ProtoMessage() {}
 
 func (x *DirectBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_v1_machine_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2561,7 @@ func (x *DirectBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectBoot.ProtoReflect.Descriptor instead.
 func (*DirectBoot) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DirectBoot) GetKernel() string {
@@ -2513,7 +2608,7 @@ type ShareMount struct {
 
 func (x *ShareMount) Reset() {
 	*x = ShareMount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2620,7 @@ func (x *ShareMount) String() string {
 func (*ShareMount) ProtoMessage() {}
 
 func (x *ShareMount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2633,7 @@ func (x *ShareMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareMount.ProtoReflect.Descriptor instead.
 func (*ShareMount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ShareMount) GetName() string {
@@ -2595,7 +2690,7 @@ type ServerMount struct {
 
 func (x *ServerMount) Reset() {
 	*x = ServerMount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2702,7 @@ func (x *ServerMount) String() string {
 func (*ServerMount) ProtoMessage() {}
 
 func (x *ServerMount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2715,7 @@ func (x *ServerMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerMount.ProtoReflect.Descriptor instead.
 func (*ServerMount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServerMount) GetServerId() string {
@@ -2653,7 +2748,7 @@ type ShareExport struct {
 
 func (x *ShareExport) Reset() {
 	*x = ShareExport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2760,7 @@ func (x *ShareExport) String() string {
 func (*ShareExport) ProtoMessage() {}
 
 func (x *ShareExport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[8]
+	mi := &file_argon_v1_machine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2773,7 @@ func (x *ShareExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareExport.ProtoReflect.Descriptor instead.
 func (*ShareExport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{8}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ShareExport) GetRootSquash() bool {
@@ -2715,7 +2810,7 @@ type ShareGrant struct {
 
 func (x *ShareGrant) Reset() {
 	*x = ShareGrant{}
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2822,7 @@ func (x *ShareGrant) String() string {
 func (*ShareGrant) ProtoMessage() {}
 
 func (x *ShareGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[9]
+	mi := &file_argon_v1_machine_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2835,7 @@ func (x *ShareGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareGrant.ProtoReflect.Descriptor instead.
 func (*ShareGrant) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{9}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShareGrant) GetCidr() string {
@@ -2794,7 +2889,7 @@ type Model struct {
 
 func (x *Model) Reset() {
 	*x = Model{}
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +2901,7 @@ func (x *Model) String() string {
 func (*Model) ProtoMessage() {}
 
 func (x *Model) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[10]
+	mi := &file_argon_v1_machine_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +2914,7 @@ func (x *Model) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Model.ProtoReflect.Descriptor instead.
 func (*Model) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{10}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Model) GetProfile() string {
@@ -3061,7 +3156,7 @@ type Container struct {
 
 func (x *Container) Reset() {
 	*x = Container{}
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3073,7 +3168,7 @@ func (x *Container) String() string {
 func (*Container) ProtoMessage() {}
 
 func (x *Container) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[11]
+	mi := &file_argon_v1_machine_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3086,7 +3181,7 @@ func (x *Container) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Container.ProtoReflect.Descriptor instead.
 func (*Container) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{11}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Container) GetImageId() string {
@@ -3405,7 +3500,7 @@ type TmpfsMount struct {
 
 func (x *TmpfsMount) Reset() {
 	*x = TmpfsMount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3417,7 +3512,7 @@ func (x *TmpfsMount) String() string {
 func (*TmpfsMount) ProtoMessage() {}
 
 func (x *TmpfsMount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[12]
+	mi := &file_argon_v1_machine_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3430,7 +3525,7 @@ func (x *TmpfsMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TmpfsMount.ProtoReflect.Descriptor instead.
 func (*TmpfsMount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{12}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TmpfsMount) GetPath() string {
@@ -3497,7 +3592,7 @@ type Ulimit struct {
 
 func (x *Ulimit) Reset() {
 	*x = Ulimit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3509,7 +3604,7 @@ func (x *Ulimit) String() string {
 func (*Ulimit) ProtoMessage() {}
 
 func (x *Ulimit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[13]
+	mi := &file_argon_v1_machine_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3522,7 +3617,7 @@ func (x *Ulimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ulimit.ProtoReflect.Descriptor instead.
 func (*Ulimit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{13}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Ulimit) GetName() string {
@@ -3560,7 +3655,7 @@ type ContainerDevice struct {
 
 func (x *ContainerDevice) Reset() {
 	*x = ContainerDevice{}
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3667,7 @@ func (x *ContainerDevice) String() string {
 func (*ContainerDevice) ProtoMessage() {}
 
 func (x *ContainerDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[14]
+	mi := &file_argon_v1_machine_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3680,7 @@ func (x *ContainerDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerDevice.ProtoReflect.Descriptor instead.
 func (*ContainerDevice) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{14}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ContainerDevice) GetHostPath() string {
@@ -3621,7 +3716,7 @@ type HostEntry struct {
 
 func (x *HostEntry) Reset() {
 	*x = HostEntry{}
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3633,7 +3728,7 @@ func (x *HostEntry) String() string {
 func (*HostEntry) ProtoMessage() {}
 
 func (x *HostEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[15]
+	mi := &file_argon_v1_machine_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3646,7 +3741,7 @@ func (x *HostEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostEntry.ProtoReflect.Descriptor instead.
 func (*HostEntry) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{15}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HostEntry) GetName() string {
@@ -3688,7 +3783,7 @@ type SecretRef struct {
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3700,7 +3795,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[16]
+	mi := &file_argon_v1_machine_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3713,7 +3808,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{16}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SecretRef) GetName() string {
@@ -3791,7 +3886,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3898,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[17]
+	mi := &file_argon_v1_machine_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3911,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{17}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Mount) GetPath() string {
@@ -3893,7 +3988,7 @@ type HealthCheck struct {
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +4000,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[18]
+	mi := &file_argon_v1_machine_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +4013,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{18}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HealthCheck) GetHttpPath() string {
@@ -4010,7 +4105,7 @@ type Limits struct {
 
 func (x *Limits) Reset() {
 	*x = Limits{}
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +4117,7 @@ func (x *Limits) String() string {
 func (*Limits) ProtoMessage() {}
 
 func (x *Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[19]
+	mi := &file_argon_v1_machine_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +4130,7 @@ func (x *Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limits.ProtoReflect.Descriptor instead.
 func (*Limits) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{19}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Limits) GetCpuPercent() uint32 {
@@ -4091,7 +4186,7 @@ type PublishedPort struct {
 
 func (x *PublishedPort) Reset() {
 	*x = PublishedPort{}
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4198,7 @@ func (x *PublishedPort) String() string {
 func (*PublishedPort) ProtoMessage() {}
 
 func (x *PublishedPort) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[20]
+	mi := &file_argon_v1_machine_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4211,7 @@ func (x *PublishedPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishedPort.ProtoReflect.Descriptor instead.
 func (*PublishedPort) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{20}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PublishedPort) GetClusterPort() uint32 {
@@ -4189,7 +4284,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4296,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[21]
+	mi := &file_argon_v1_machine_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4309,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{21}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *NetworkInterface) GetMac() string {
@@ -4303,7 +4398,7 @@ type CloudInit struct {
 
 func (x *CloudInit) Reset() {
 	*x = CloudInit{}
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4410,7 @@ func (x *CloudInit) String() string {
 func (*CloudInit) ProtoMessage() {}
 
 func (x *CloudInit) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[22]
+	mi := &file_argon_v1_machine_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4423,7 @@ func (x *CloudInit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloudInit.ProtoReflect.Descriptor instead.
 func (*CloudInit) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{22}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CloudInit) GetRevision() uint32 {
@@ -4398,7 +4493,7 @@ type Resume struct {
 
 func (x *Resume) Reset() {
 	*x = Resume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4505,7 @@ func (x *Resume) String() string {
 func (*Resume) ProtoMessage() {}
 
 func (x *Resume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[23]
+	mi := &file_argon_v1_machine_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4518,7 @@ func (x *Resume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resume.ProtoReflect.Descriptor instead.
 func (*Resume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{23}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Resume) GetCheckpointId() string {
@@ -4497,7 +4592,7 @@ type Hardware struct {
 
 func (x *Hardware) Reset() {
 	*x = Hardware{}
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4509,7 +4604,7 @@ func (x *Hardware) String() string {
 func (*Hardware) ProtoMessage() {}
 
 func (x *Hardware) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[24]
+	mi := &file_argon_v1_machine_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4522,7 +4617,7 @@ func (x *Hardware) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hardware.ProtoReflect.Descriptor instead.
 func (*Hardware) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{24}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Hardware) GetCpus() uint32 {
@@ -4663,7 +4758,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4675,7 +4770,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[25]
+	mi := &file_argon_v1_machine_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4688,7 +4783,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{25}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Device) GetId() string {
@@ -4729,7 +4824,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4836,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[26]
+	mi := &file_argon_v1_machine_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4849,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{26}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Migration) GetId() string {
@@ -4831,7 +4926,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4843,7 +4938,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[27]
+	mi := &file_argon_v1_machine_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4856,7 +4951,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{27}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MigrationProgress) GetTransferredBytes() uint64 {
@@ -4931,7 +5026,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5038,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[28]
+	mi := &file_argon_v1_machine_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5051,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{28}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MigrationReport) GetId() string {
@@ -5055,7 +5150,7 @@ type GuestInfo struct {
 
 func (x *GuestInfo) Reset() {
 	*x = GuestInfo{}
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5162,7 @@ func (x *GuestInfo) String() string {
 func (*GuestInfo) ProtoMessage() {}
 
 func (x *GuestInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[29]
+	mi := &file_argon_v1_machine_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5175,7 @@ func (x *GuestInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestInfo.ProtoReflect.Descriptor instead.
 func (*GuestInfo) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{29}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GuestInfo) GetHostname() string {
@@ -5118,7 +5213,7 @@ type NewDisk struct {
 
 func (x *NewDisk) Reset() {
 	*x = NewDisk{}
-	mi := &file_argon_v1_machine_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5130,7 +5225,7 @@ func (x *NewDisk) String() string {
 func (*NewDisk) ProtoMessage() {}
 
 func (x *NewDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[30]
+	mi := &file_argon_v1_machine_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5143,7 +5238,7 @@ func (x *NewDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewDisk.ProtoReflect.Descriptor instead.
 func (*NewDisk) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{30}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NewDisk) GetName() string {
@@ -5195,7 +5290,7 @@ type AppVolume struct {
 
 func (x *AppVolume) Reset() {
 	*x = AppVolume{}
-	mi := &file_argon_v1_machine_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5207,7 +5302,7 @@ func (x *AppVolume) String() string {
 func (*AppVolume) ProtoMessage() {}
 
 func (x *AppVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[31]
+	mi := &file_argon_v1_machine_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5220,7 +5315,7 @@ func (x *AppVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppVolume.ProtoReflect.Descriptor instead.
 func (*AppVolume) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{31}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AppVolume) GetName() string {
@@ -5306,7 +5401,7 @@ type DiskSize struct {
 
 func (x *DiskSize) Reset() {
 	*x = DiskSize{}
-	mi := &file_argon_v1_machine_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5318,7 +5413,7 @@ func (x *DiskSize) String() string {
 func (*DiskSize) ProtoMessage() {}
 
 func (x *DiskSize) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_v1_machine_proto_msgTypes[32]
+	mi := &file_argon_v1_machine_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5331,7 +5426,7 @@ func (x *DiskSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskSize.ProtoReflect.Descriptor instead.
 func (*DiskSize) Descriptor() ([]byte, []int) {
-	return file_argon_v1_machine_proto_rawDescGZIP(), []int{32}
+	return file_argon_v1_machine_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DiskSize) GetVolumeId() string {
@@ -5364,7 +5459,7 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
 	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:{\x92\xb5\x18w\n" +
-	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\x8e\x0e\n" +
+	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\xc4\x0e\n" +
 	"\rMachineStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +
@@ -5424,8 +5519,19 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"conditions\x125\n" +
 	"\x0ffailover_target\x18+ \x01(\tB\f\x9a\xb5\x18\b\n" +
 	"\x06serverR\x0efailoverTarget\x12%\n" +
-	"\x0efailover_ready\x18, \x01(\bR\rfailoverReadyB\x0e\n" +
-	"\f_cpu_percent\"\x87\x03\n" +
+	"\x0efailover_ready\x18, \x01(\bR\rfailoverReady\x124\n" +
+	"\n" +
+	"protection\x18- \x01(\v2\x14.argon.v1.ProtectionR\n" +
+	"protectionB\x0e\n" +
+	"\f_cpu_percent\"\xdc\x01\n" +
+	"\n" +
+	"Protection\x12\x1c\n" +
+	"\tprotected\x18\x01 \x01(\bR\tprotected\x12&\n" +
+	"\astandby\x18\x02 \x01(\tB\f\x9a\xb5\x18\b\n" +
+	"\x06serverR\astandby\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12>\n" +
+	"\radded_latency\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\faddedLatency\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x87\x03\n" +
 	"\n" +
 	"InstanceOf\x12\x15\n" +
 	"\x06app_id\x18\x01 \x01(\tR\x05appId\x12\x10\n" +
@@ -5915,12 +6021,13 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\bFirmware\x12\x18\n" +
 	"\x14FIRMWARE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rFIRMWARE_BIOS\x10\x01\x12\x11\n" +
-	"\rFIRMWARE_UEFI\x10\x02*\x8e\x01\n" +
+	"\rFIRMWARE_UEFI\x10\x02*\xac\x01\n" +
 	"\x0eFailoverPolicy\x12)\n" +
 	"\x1bFAILOVER_POLICY_UNSPECIFIED\x10\x00\x1a\b\xf2\xb5\x18\x04auto\x12\x1b\n" +
 	"\x17FAILOVER_POLICY_RESTART\x10\x01\x12\x1a\n" +
 	"\x16FAILOVER_POLICY_RESUME\x10\x02\x12\x18\n" +
-	"\x14FAILOVER_POLICY_STAY\x10\x03*\x9b\x01\n" +
+	"\x14FAILOVER_POLICY_STAY\x10\x03\x12\x1c\n" +
+	"\x18FAILOVER_POLICY_CONTINUE\x10\x04*\x9b\x01\n" +
 	"\fDesiredState\x12\x1d\n" +
 	"\x19DESIRED_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15DESIRED_STATE_RUNNING\x10\x01\x12\x19\n" +
@@ -5956,7 +6063,7 @@ func file_argon_v1_machine_proto_rawDescGZIP() []byte {
 }
 
 var file_argon_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 23)
-var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_argon_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_argon_v1_machine_proto_goTypes = []any{
 	(WorkloadKind)(0),             // 0: argon.v1.WorkloadKind
 	(Watchdog)(0),                 // 1: argon.v1.Watchdog
@@ -5983,147 +6090,151 @@ var file_argon_v1_machine_proto_goTypes = []any{
 	(MachineState)(0),             // 22: argon.v1.MachineState
 	(*Machine)(nil),               // 23: argon.v1.Machine
 	(*MachineStatus)(nil),         // 24: argon.v1.MachineStatus
-	(*InstanceOf)(nil),            // 25: argon.v1.InstanceOf
-	(*TaskResult)(nil),            // 26: argon.v1.TaskResult
-	(*MachineSpec)(nil),           // 27: argon.v1.MachineSpec
-	(*DirectBoot)(nil),            // 28: argon.v1.DirectBoot
-	(*ShareMount)(nil),            // 29: argon.v1.ShareMount
-	(*ServerMount)(nil),           // 30: argon.v1.ServerMount
-	(*ShareExport)(nil),           // 31: argon.v1.ShareExport
-	(*ShareGrant)(nil),            // 32: argon.v1.ShareGrant
-	(*Model)(nil),                 // 33: argon.v1.Model
-	(*Container)(nil),             // 34: argon.v1.Container
-	(*TmpfsMount)(nil),            // 35: argon.v1.TmpfsMount
-	(*Ulimit)(nil),                // 36: argon.v1.Ulimit
-	(*ContainerDevice)(nil),       // 37: argon.v1.ContainerDevice
-	(*HostEntry)(nil),             // 38: argon.v1.HostEntry
-	(*SecretRef)(nil),             // 39: argon.v1.SecretRef
-	(*Mount)(nil),                 // 40: argon.v1.Mount
-	(*HealthCheck)(nil),           // 41: argon.v1.HealthCheck
-	(*Limits)(nil),                // 42: argon.v1.Limits
-	(*PublishedPort)(nil),         // 43: argon.v1.PublishedPort
-	(*NetworkInterface)(nil),      // 44: argon.v1.NetworkInterface
-	(*CloudInit)(nil),             // 45: argon.v1.CloudInit
-	(*Resume)(nil),                // 46: argon.v1.Resume
-	(*Hardware)(nil),              // 47: argon.v1.Hardware
-	(*Device)(nil),                // 48: argon.v1.Device
-	(*Migration)(nil),             // 49: argon.v1.Migration
-	(*MigrationProgress)(nil),     // 50: argon.v1.MigrationProgress
-	(*MigrationReport)(nil),       // 51: argon.v1.MigrationReport
-	(*GuestInfo)(nil),             // 52: argon.v1.GuestInfo
-	(*NewDisk)(nil),               // 53: argon.v1.NewDisk
-	(*AppVolume)(nil),             // 54: argon.v1.AppVolume
-	(*DiskSize)(nil),              // 55: argon.v1.DiskSize
-	nil,                           // 56: argon.v1.MachineSpec.ServerLabelsEntry
-	nil,                           // 57: argon.v1.Container.SysctlsEntry
-	(*Meta)(nil),                  // 58: argon.v1.Meta
-	(*timestamppb.Timestamp)(nil), // 59: google.protobuf.Timestamp
-	(Acceleration)(0),             // 60: argon.v1.Acceleration
-	(*HostDevice)(nil),            // 61: argon.v1.HostDevice
-	(*Hint)(nil),                  // 62: argon.v1.Hint
-	(*Condition)(nil),             // 63: argon.v1.Condition
-	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
-	(*Storage)(nil),               // 65: argon.v1.Storage
-	(Architecture)(0),             // 66: argon.v1.Architecture
-	(CpuLevel)(0),                 // 67: argon.v1.CpuLevel
+	(*Protection)(nil),            // 25: argon.v1.Protection
+	(*InstanceOf)(nil),            // 26: argon.v1.InstanceOf
+	(*TaskResult)(nil),            // 27: argon.v1.TaskResult
+	(*MachineSpec)(nil),           // 28: argon.v1.MachineSpec
+	(*DirectBoot)(nil),            // 29: argon.v1.DirectBoot
+	(*ShareMount)(nil),            // 30: argon.v1.ShareMount
+	(*ServerMount)(nil),           // 31: argon.v1.ServerMount
+	(*ShareExport)(nil),           // 32: argon.v1.ShareExport
+	(*ShareGrant)(nil),            // 33: argon.v1.ShareGrant
+	(*Model)(nil),                 // 34: argon.v1.Model
+	(*Container)(nil),             // 35: argon.v1.Container
+	(*TmpfsMount)(nil),            // 36: argon.v1.TmpfsMount
+	(*Ulimit)(nil),                // 37: argon.v1.Ulimit
+	(*ContainerDevice)(nil),       // 38: argon.v1.ContainerDevice
+	(*HostEntry)(nil),             // 39: argon.v1.HostEntry
+	(*SecretRef)(nil),             // 40: argon.v1.SecretRef
+	(*Mount)(nil),                 // 41: argon.v1.Mount
+	(*HealthCheck)(nil),           // 42: argon.v1.HealthCheck
+	(*Limits)(nil),                // 43: argon.v1.Limits
+	(*PublishedPort)(nil),         // 44: argon.v1.PublishedPort
+	(*NetworkInterface)(nil),      // 45: argon.v1.NetworkInterface
+	(*CloudInit)(nil),             // 46: argon.v1.CloudInit
+	(*Resume)(nil),                // 47: argon.v1.Resume
+	(*Hardware)(nil),              // 48: argon.v1.Hardware
+	(*Device)(nil),                // 49: argon.v1.Device
+	(*Migration)(nil),             // 50: argon.v1.Migration
+	(*MigrationProgress)(nil),     // 51: argon.v1.MigrationProgress
+	(*MigrationReport)(nil),       // 52: argon.v1.MigrationReport
+	(*GuestInfo)(nil),             // 53: argon.v1.GuestInfo
+	(*NewDisk)(nil),               // 54: argon.v1.NewDisk
+	(*AppVolume)(nil),             // 55: argon.v1.AppVolume
+	(*DiskSize)(nil),              // 56: argon.v1.DiskSize
+	nil,                           // 57: argon.v1.MachineSpec.ServerLabelsEntry
+	nil,                           // 58: argon.v1.Container.SysctlsEntry
+	(*Meta)(nil),                  // 59: argon.v1.Meta
+	(*timestamppb.Timestamp)(nil), // 60: google.protobuf.Timestamp
+	(Acceleration)(0),             // 61: argon.v1.Acceleration
+	(*HostDevice)(nil),            // 62: argon.v1.HostDevice
+	(*Hint)(nil),                  // 63: argon.v1.Hint
+	(*Condition)(nil),             // 64: argon.v1.Condition
+	(*durationpb.Duration)(nil),   // 65: google.protobuf.Duration
+	(*Storage)(nil),               // 66: argon.v1.Storage
+	(Architecture)(0),             // 67: argon.v1.Architecture
+	(CpuLevel)(0),                 // 68: argon.v1.CpuLevel
 }
 var file_argon_v1_machine_proto_depIdxs = []int32{
-	58, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
-	27, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	59, // 0: argon.v1.Machine.meta:type_name -> argon.v1.Meta
+	28, // 1: argon.v1.Machine.spec:type_name -> argon.v1.MachineSpec
 	24, // 2: argon.v1.Machine.status:type_name -> argon.v1.MachineStatus
 	20, // 3: argon.v1.MachineStatus.desired:type_name -> argon.v1.DesiredState
 	22, // 4: argon.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	59, // 5: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	60, // 6: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	52, // 7: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	46, // 8: argon.v1.MachineStatus.resume:type_name -> argon.v1.Resume
-	49, // 9: argon.v1.MachineStatus.migration:type_name -> argon.v1.Migration
-	51, // 10: argon.v1.MachineStatus.last_migration:type_name -> argon.v1.MigrationReport
-	47, // 11: argon.v1.MachineStatus.active_hardware:type_name -> argon.v1.Hardware
-	61, // 12: argon.v1.MachineStatus.devices:type_name -> argon.v1.HostDevice
-	25, // 13: argon.v1.MachineStatus.instance_of:type_name -> argon.v1.InstanceOf
-	45, // 14: argon.v1.MachineStatus.cloud_init:type_name -> argon.v1.CloudInit
-	62, // 15: argon.v1.MachineStatus.hints:type_name -> argon.v1.Hint
-	55, // 16: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	63, // 17: argon.v1.MachineStatus.conditions:type_name -> argon.v1.Condition
-	26, // 18: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
-	59, // 19: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
-	59, // 20: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
-	44, // 21: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
-	43, // 22: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
-	60, // 23: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
-	18, // 24: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
-	42, // 25: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
-	45, // 26: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
-	19, // 27: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
-	64, // 28: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
-	64, // 29: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
-	34, // 30: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
-	17, // 31: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
-	16, // 32: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
-	33, // 33: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
-	29, // 34: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
-	28, // 35: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
-	64, // 36: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
-	56, // 37: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
-	65, // 38: argon.v1.MachineSpec.storage:type_name -> argon.v1.Storage
-	54, // 39: argon.v1.MachineSpec.volumes:type_name -> argon.v1.AppVolume
-	53, // 40: argon.v1.MachineSpec.new_disks:type_name -> argon.v1.NewDisk
-	32, // 41: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
-	10, // 42: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
-	11, // 43: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
-	12, // 44: argon.v1.Model.nic:type_name -> argon.v1.NicModel
-	13, // 45: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
-	14, // 46: argon.v1.Model.clock:type_name -> argon.v1.Clock
-	15, // 47: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
-	5,  // 48: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
-	6,  // 49: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
-	7,  // 50: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
-	8,  // 51: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
-	9,  // 52: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
-	66, // 53: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
-	3,  // 54: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
-	4,  // 55: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
-	1,  // 56: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
-	2,  // 57: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
-	40, // 58: argon.v1.Container.mounts:type_name -> argon.v1.Mount
-	41, // 59: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
-	39, // 60: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
-	31, // 61: argon.v1.Container.export:type_name -> argon.v1.ShareExport
-	30, // 62: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
-	35, // 63: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
-	36, // 64: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
-	57, // 65: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
-	37, // 66: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
-	38, // 67: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
-	64, // 68: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	64, // 69: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	64, // 70: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
-	64, // 71: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
-	48, // 72: argon.v1.Hardware.disks:type_name -> argon.v1.Device
-	48, // 73: argon.v1.Hardware.networks:type_name -> argon.v1.Device
-	67, // 74: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
-	15, // 75: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
-	60, // 76: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
-	21, // 77: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
-	59, // 78: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
-	59, // 79: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
-	50, // 80: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
-	64, // 81: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
-	59, // 82: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
-	59, // 83: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
-	50, // 84: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
-	64, // 85: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
-	59, // 86: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
-	59, // 87: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
-	59, // 88: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
-	65, // 89: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
-	65, // 90: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
-	91, // [91:91] is the sub-list for method output_type
-	91, // [91:91] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	60, // 5: argon.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	61, // 6: argon.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	53, // 7: argon.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	47, // 8: argon.v1.MachineStatus.resume:type_name -> argon.v1.Resume
+	50, // 9: argon.v1.MachineStatus.migration:type_name -> argon.v1.Migration
+	52, // 10: argon.v1.MachineStatus.last_migration:type_name -> argon.v1.MigrationReport
+	48, // 11: argon.v1.MachineStatus.active_hardware:type_name -> argon.v1.Hardware
+	62, // 12: argon.v1.MachineStatus.devices:type_name -> argon.v1.HostDevice
+	26, // 13: argon.v1.MachineStatus.instance_of:type_name -> argon.v1.InstanceOf
+	46, // 14: argon.v1.MachineStatus.cloud_init:type_name -> argon.v1.CloudInit
+	63, // 15: argon.v1.MachineStatus.hints:type_name -> argon.v1.Hint
+	56, // 16: argon.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	64, // 17: argon.v1.MachineStatus.conditions:type_name -> argon.v1.Condition
+	25, // 18: argon.v1.MachineStatus.protection:type_name -> argon.v1.Protection
+	60, // 19: argon.v1.Protection.since:type_name -> google.protobuf.Timestamp
+	65, // 20: argon.v1.Protection.added_latency:type_name -> google.protobuf.Duration
+	27, // 21: argon.v1.InstanceOf.result:type_name -> argon.v1.TaskResult
+	60, // 22: argon.v1.InstanceOf.withdrawn:type_name -> google.protobuf.Timestamp
+	60, // 23: argon.v1.TaskResult.time:type_name -> google.protobuf.Timestamp
+	45, // 24: argon.v1.MachineSpec.networks:type_name -> argon.v1.NetworkInterface
+	44, // 25: argon.v1.MachineSpec.ports:type_name -> argon.v1.PublishedPort
+	61, // 26: argon.v1.MachineSpec.acceleration:type_name -> argon.v1.Acceleration
+	18, // 27: argon.v1.MachineSpec.firmware:type_name -> argon.v1.Firmware
+	43, // 28: argon.v1.MachineSpec.limits:type_name -> argon.v1.Limits
+	46, // 29: argon.v1.MachineSpec.cloud_init:type_name -> argon.v1.CloudInit
+	19, // 30: argon.v1.MachineSpec.on_failure:type_name -> argon.v1.FailoverPolicy
+	65, // 31: argon.v1.MachineSpec.checkpoint_interval:type_name -> google.protobuf.Duration
+	65, // 32: argon.v1.MachineSpec.stop_timeout:type_name -> google.protobuf.Duration
+	35, // 33: argon.v1.MachineSpec.container:type_name -> argon.v1.Container
+	17, // 34: argon.v1.MachineSpec.rebalance:type_name -> argon.v1.RebalancePolicy
+	16, // 35: argon.v1.MachineSpec.priority:type_name -> argon.v1.Priority
+	34, // 36: argon.v1.MachineSpec.model:type_name -> argon.v1.Model
+	30, // 37: argon.v1.MachineSpec.shares:type_name -> argon.v1.ShareMount
+	29, // 38: argon.v1.MachineSpec.direct_boot:type_name -> argon.v1.DirectBoot
+	65, // 39: argon.v1.MachineSpec.start_delay:type_name -> google.protobuf.Duration
+	57, // 40: argon.v1.MachineSpec.server_labels:type_name -> argon.v1.MachineSpec.ServerLabelsEntry
+	66, // 41: argon.v1.MachineSpec.storage:type_name -> argon.v1.Storage
+	55, // 42: argon.v1.MachineSpec.volumes:type_name -> argon.v1.AppVolume
+	54, // 43: argon.v1.MachineSpec.new_disks:type_name -> argon.v1.NewDisk
+	33, // 44: argon.v1.ShareExport.allow:type_name -> argon.v1.ShareGrant
+	10, // 45: argon.v1.Model.chipset:type_name -> argon.v1.Chipset
+	11, // 46: argon.v1.Model.disk_bus:type_name -> argon.v1.DiskBus
+	12, // 47: argon.v1.Model.nic:type_name -> argon.v1.NicModel
+	13, // 48: argon.v1.Model.pointer:type_name -> argon.v1.Pointer
+	14, // 49: argon.v1.Model.clock:type_name -> argon.v1.Clock
+	15, // 50: argon.v1.Model.boot:type_name -> argon.v1.BootFrom
+	5,  // 51: argon.v1.Model.screen:type_name -> argon.v1.VideoModel
+	6,  // 52: argon.v1.Model.keyboard:type_name -> argon.v1.Keyboard
+	7,  // 53: argon.v1.Model.tpm:type_name -> argon.v1.Tpm
+	8,  // 54: argon.v1.Model.secure_boot:type_name -> argon.v1.SecureBoot
+	9,  // 55: argon.v1.Model.iothreads:type_name -> argon.v1.Iothreads
+	67, // 56: argon.v1.Model.architecture:type_name -> argon.v1.Architecture
+	3,  // 57: argon.v1.Model.hypervisor:type_name -> argon.v1.Hypervisor
+	4,  // 58: argon.v1.Model.xen_mode:type_name -> argon.v1.XenMode
+	1,  // 59: argon.v1.Model.watchdog:type_name -> argon.v1.Watchdog
+	2,  // 60: argon.v1.Model.hyper_v:type_name -> argon.v1.HyperV
+	41, // 61: argon.v1.Container.mounts:type_name -> argon.v1.Mount
+	42, // 62: argon.v1.Container.health:type_name -> argon.v1.HealthCheck
+	40, // 63: argon.v1.Container.secrets:type_name -> argon.v1.SecretRef
+	32, // 64: argon.v1.Container.export:type_name -> argon.v1.ShareExport
+	31, // 65: argon.v1.Container.server_mount:type_name -> argon.v1.ServerMount
+	36, // 66: argon.v1.Container.tmpfs:type_name -> argon.v1.TmpfsMount
+	37, // 67: argon.v1.Container.ulimits:type_name -> argon.v1.Ulimit
+	58, // 68: argon.v1.Container.sysctls:type_name -> argon.v1.Container.SysctlsEntry
+	38, // 69: argon.v1.Container.devices:type_name -> argon.v1.ContainerDevice
+	39, // 70: argon.v1.Container.extra_hosts:type_name -> argon.v1.HostEntry
+	65, // 71: argon.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	65, // 72: argon.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	65, // 73: argon.v1.HealthCheck.start_period:type_name -> google.protobuf.Duration
+	65, // 74: argon.v1.HealthCheck.start_interval:type_name -> google.protobuf.Duration
+	49, // 75: argon.v1.Hardware.disks:type_name -> argon.v1.Device
+	49, // 76: argon.v1.Hardware.networks:type_name -> argon.v1.Device
+	68, // 77: argon.v1.Hardware.cpu_level:type_name -> argon.v1.CpuLevel
+	15, // 78: argon.v1.Hardware.boot_once:type_name -> argon.v1.BootFrom
+	61, // 79: argon.v1.Hardware.acceleration:type_name -> argon.v1.Acceleration
+	21, // 80: argon.v1.Migration.phase:type_name -> argon.v1.MigrationPhase
+	60, // 81: argon.v1.Migration.since:type_name -> google.protobuf.Timestamp
+	60, // 82: argon.v1.Migration.deadline:type_name -> google.protobuf.Timestamp
+	51, // 83: argon.v1.Migration.progress:type_name -> argon.v1.MigrationProgress
+	65, // 84: argon.v1.MigrationProgress.expected_downtime:type_name -> google.protobuf.Duration
+	60, // 85: argon.v1.MigrationReport.since:type_name -> google.protobuf.Timestamp
+	60, // 86: argon.v1.MigrationReport.ended:type_name -> google.protobuf.Timestamp
+	51, // 87: argon.v1.MigrationReport.progress:type_name -> argon.v1.MigrationProgress
+	65, // 88: argon.v1.MigrationReport.downtime:type_name -> google.protobuf.Duration
+	60, // 89: argon.v1.MigrationReport.paused:type_name -> google.protobuf.Timestamp
+	60, // 90: argon.v1.MigrationReport.resumed:type_name -> google.protobuf.Timestamp
+	60, // 91: argon.v1.MigrationReport.drain_since:type_name -> google.protobuf.Timestamp
+	66, // 92: argon.v1.NewDisk.storage:type_name -> argon.v1.Storage
+	66, // 93: argon.v1.AppVolume.storage:type_name -> argon.v1.Storage
+	94, // [94:94] is the sub-list for method output_type
+	94, // [94:94] is the sub-list for method input_type
+	94, // [94:94] is the sub-list for extension type_name
+	94, // [94:94] is the sub-list for extension extendee
+	0,  // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_argon_v1_machine_proto_init() }
@@ -6137,15 +6248,15 @@ func file_argon_v1_machine_proto_init() {
 	file_argon_v1_server_proto_init()
 	file_argon_v1_volume_proto_init()
 	file_argon_v1_machine_proto_msgTypes[1].OneofWrappers = []any{}
-	file_argon_v1_machine_proto_msgTypes[16].OneofWrappers = []any{}
 	file_argon_v1_machine_proto_msgTypes[17].OneofWrappers = []any{}
+	file_argon_v1_machine_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_v1_machine_proto_rawDesc), len(file_argon_v1_machine_proto_rawDesc)),
 			NumEnums:      23,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -64,6 +64,8 @@ const (
 	Capability_CAPABILITY_QEMU_PPC     Capability = 21
 	Capability_CAPABILITY_QEMU_HPPA    Capability = 22
 	Capability_CAPABILITY_QEMU_ALPHA   Capability = 23
+	// The server can run fault-tolerant machines and their standbys.
+	Capability_CAPABILITY_FAULT_TOLERANCE Capability = 24
 )
 
 // Enum value maps for Capability.
@@ -92,31 +94,33 @@ var (
 		21: "CAPABILITY_QEMU_PPC",
 		22: "CAPABILITY_QEMU_HPPA",
 		23: "CAPABILITY_QEMU_ALPHA",
+		24: "CAPABILITY_FAULT_TOLERANCE",
 	}
 	Capability_value = map[string]int32{
-		"CAPABILITY_UNSPECIFIED":    0,
-		"CAPABILITY_NETWORKS":       1,
-		"CAPABILITY_VLANS":          2,
-		"CAPABILITY_CONTAINERS":     3,
-		"CAPABILITY_TPM":            4,
-		"CAPABILITY_NFS_SERVER":     5,
-		"CAPABILITY_NFS_CLIENT":     6,
-		"CAPABILITY_RBD_CLIENT":     7,
-		"CAPABILITY_CEPH_SERVER":    8,
-		"CAPABILITY_CEPHFS_CLIENT":  10,
-		"CAPABILITY_CEPHFS_GATEWAY": 11,
-		"CAPABILITY_XEN_PV":         12,
-		"CAPABILITY_XEN_PVH":        13,
-		"CAPABILITY_XEN_HVM":        14,
-		"CAPABILITY_QEMU_X86_64":    15,
-		"CAPABILITY_QEMU_AARCH64":   16,
-		"CAPABILITY_QEMU_PPC64LE":   17,
-		"CAPABILITY_QEMU_S390X":     18,
-		"CAPABILITY_QEMU_RISCV64":   19,
-		"CAPABILITY_QEMU_SPARC64":   20,
-		"CAPABILITY_QEMU_PPC":       21,
-		"CAPABILITY_QEMU_HPPA":      22,
-		"CAPABILITY_QEMU_ALPHA":     23,
+		"CAPABILITY_UNSPECIFIED":     0,
+		"CAPABILITY_NETWORKS":        1,
+		"CAPABILITY_VLANS":           2,
+		"CAPABILITY_CONTAINERS":      3,
+		"CAPABILITY_TPM":             4,
+		"CAPABILITY_NFS_SERVER":      5,
+		"CAPABILITY_NFS_CLIENT":      6,
+		"CAPABILITY_RBD_CLIENT":      7,
+		"CAPABILITY_CEPH_SERVER":     8,
+		"CAPABILITY_CEPHFS_CLIENT":   10,
+		"CAPABILITY_CEPHFS_GATEWAY":  11,
+		"CAPABILITY_XEN_PV":          12,
+		"CAPABILITY_XEN_PVH":         13,
+		"CAPABILITY_XEN_HVM":         14,
+		"CAPABILITY_QEMU_X86_64":     15,
+		"CAPABILITY_QEMU_AARCH64":    16,
+		"CAPABILITY_QEMU_PPC64LE":    17,
+		"CAPABILITY_QEMU_S390X":      18,
+		"CAPABILITY_QEMU_RISCV64":    19,
+		"CAPABILITY_QEMU_SPARC64":    20,
+		"CAPABILITY_QEMU_PPC":        21,
+		"CAPABILITY_QEMU_HPPA":       22,
+		"CAPABILITY_QEMU_ALPHA":      23,
+		"CAPABILITY_FAULT_TOLERANCE": 24,
 	}
 )
 
@@ -2589,7 +2593,7 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\vnetwork_ids\x18\x04 \x03(\tR\n" +
 	"networkIds\"'\n" +
 	"\vProxyStatus\x12\x18\n" +
-	"\aproblem\x18\x01 \x01(\tR\aproblem*\xf0\x04\n" +
+	"\aproblem\x18\x01 \x01(\tR\aproblem*\x90\x05\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -2615,7 +2619,8 @@ const file_argon_v1_server_proto_rawDesc = "" +
 	"\x17CAPABILITY_QEMU_SPARC64\x10\x14\x12\x17\n" +
 	"\x13CAPABILITY_QEMU_PPC\x10\x15\x12\x18\n" +
 	"\x14CAPABILITY_QEMU_HPPA\x10\x16\x12\x19\n" +
-	"\x15CAPABILITY_QEMU_ALPHA\x10\x17*\x8a\x02\n" +
+	"\x15CAPABILITY_QEMU_ALPHA\x10\x17\x12\x1e\n" +
+	"\x1aCAPABILITY_FAULT_TOLERANCE\x10\x18*\x8a\x02\n" +
 	"\fArchitecture\x12\x1c\n" +
 	"\x18ARCHITECTURE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13ARCHITECTURE_X86_64\x10\x01\x12\x18\n" +

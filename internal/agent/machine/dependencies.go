@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	device "github.com/argon-cluster/argon/internal/volume"
 )
 
 // Ports forwards published ports to guests.
@@ -62,6 +63,8 @@ type Transport interface {
 // volume.Reconciler. Its methods must not be called during a reconcile pass.
 type Volumes interface {
 	Disk(volumeID, machineID string) (disk hypervisor.Disk, ready bool, err error)
+	Device(volumeID, machineID string) (device.Device, error)
+	Intercept(volumeID string, d device.Device)
 	Flush(ctx context.Context, volumeIDs []string) error
 	JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error
 	AwaitDetached(ctx context.Context, volumeIDs []string) error

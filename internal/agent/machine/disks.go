@@ -30,7 +30,7 @@ func (p *Pass) observeDisks(m *catalogv1.Machine) disksSeen {
 func (p *Pass) disksOf(m *catalogv1.Machine) []string {
 	c := p.plan.State.Checkpoints.Get(m.GetRun().GetResume().GetCheckpointId())
 	switch local := p.rc.table.machines[m.GetMeta().GetId()]; {
-	case local != nil && len(local.guests) > 0 || reconcile.MigratesTo(m, p.rc.ServerID):
+	case local != nil && len(local.guests) > 0 || reconcile.MigratesTo(m, p.rc.ServerID) || record.TakingOver(m):
 		return record.AsStarted(m).GetSpec().GetVolumeIds()
 	case c != nil:
 		woken := proto.CloneOf(m)

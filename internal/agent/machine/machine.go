@@ -56,8 +56,10 @@ type guestSeen struct {
 	acceleration hypervisor.Acceleration
 	// machineType is the hypervisor's machine type, or empty if it was not reported.
 	machineType string
-	stop        stopSeen
-	resumedAt   time.Time
+	// trackable is set if the guest can have a standby.
+	trackable bool
+	stop      stopSeen
+	resumedAt time.Time
 	// info is the guest agent's latest report, or nil if no agent responds.
 	info     *argonv1.GuestInfo
 	limits   limitsSeen
@@ -200,12 +202,14 @@ const (
 	change
 	// reloadSecrets notifies a guest that its secrets have changed.
 	reloadSecrets
+	// takeOver continues a guest from its standby.
+	takeOver
 )
 
 func (s machineStep) String() string {
 	return [...]string{
 		"none", "adopt", "start", "press power", "press power again", "kill", "pause", "resume", "limit", "grow", "reap",
-		"check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets",
+		"check", "restore", "receive", "announce", "resume after migration", "forward", "change", "reload secrets", "take over",
 	}[s]
 }
 
@@ -223,6 +227,8 @@ func nextForMachine(m *catalogv1.Machine, serverID string, seen machineSeen, all
 	switch {
 	case reconcile.MigratesTo(m, serverID) && m.GetAssignment().GetMigration().GetPhase() == preparing && seen.disks.ready:
 		return receive, m.GetAssignment().GetMigration().GetEpoch()
+	case reconcile.AssignedTo(m, serverID) && record.TakingOver(m) && seen.disks.ready:
+		return takeOver, m.GetAssignment().GetEpoch()
 	case !reconcile.AssignedTo(m, serverID), seen.orderBlocker != "":
 		return noMachineStep, 0
 	case m.GetRun().GetResume() != nil:

@@ -28,6 +28,8 @@ type launcher struct {
 	seeds     Seeds
 	devices   Devices
 	imagePath func(ctx context.Context, id string) (string, error)
+	// faultTolerant is Options.FaultTolerant.
+	faultTolerant bool
 }
 
 // hardwareOn returns a function that computes the hardware of a guest that boots now with the given
@@ -93,6 +95,8 @@ func (l *launcher) spec(ctx context.Context, m *catalogv1.Machine, g *guest) (hy
 		CPUs: int(h.GetMaxCpus()), MemoryBytes: int64(h.GetMaxMemoryBytes()),
 		BootMemoryBytes: int64(h.GetBootMemoryBytes()),
 	}
+	spec.Trackable = l.faultTolerant && record.FaultTolerant(m.GetSpec()) && h.GetMaxMemoryBytes() == 0 &&
+		hardware.ContinueObstacle(m.GetSpec()) == ""
 	if m.GetSpec().GetCloudInit() != nil {
 		whole, err := l.Store.WithCloudInit(ctx, m)
 		if err != nil {

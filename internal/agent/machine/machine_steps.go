@@ -107,7 +107,8 @@ func (p *Pass) planMachine(id string, m *catalogv1.Machine, local *machine) {
 	p.planMigration(id, m, local)
 	p.planArrival(id, m, local)
 	step, epoch := nextForMachine(m, rc.ServerID, seen, p.plan.Allowed, p.plan.Now)
-	if step == noMachineStep {
+	p.planProtection(m, local, step, seen.disks)
+	if step == noMachineStep || waitsForStandby(m, rc.ServerID, step, rc.table.protections[id] != nil) {
 		return
 	}
 	key, j := p.machineJob(id, step, m, local.guests[epoch], seen)
@@ -176,6 +177,8 @@ func (p *Pass) machineJob(id string, step machineStep, m *catalogv1.Machine, g *
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.checkpoints.restore(ctx, m, c) }
 	case receive:
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.migrations.receive(ctx, m) }
+	case takeOver:
+		j.Run = func(ctx context.Context) error { return rc.protector.takeOver(ctx, m) }
 	case announceReady:
 		j.Run = func(ctx context.Context) error { return rc.migrations.announceReceiver(ctx, m) }
 	case resumeAfterMigration:
@@ -340,6 +343,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *catalogv1.Machine
 	}
 	rc.table.mu.Unlock()
 	rc.table.markAdopted(ctx, g, handle, status)
+	rc.table.update(func() { g.held = g.trackable })
 	return nil
 }
 

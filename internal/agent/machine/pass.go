@@ -52,6 +52,8 @@ func (p *Pass) Guests() volume.Guests {
 func (p *Pass) Plan(volumes VolumeStates, images ImageStates) {
 	p.volumes, p.images = volumes, images
 	p.planProbe()
+	p.observeRecords()
+	p.discardStandbys()
 	p.planMachines()
 	p.planCheckpoints()
 }

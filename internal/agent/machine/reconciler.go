@@ -47,6 +47,8 @@ type Options struct {
 	// Hypervisors holds the drivers that run this server's workloads.
 	Hypervisors hypervisor.Registry
 	Transport   Transport
+	// FaultTolerant is set if the server can run fault-tolerant machines.
+	FaultTolerant bool
 	// StartLimit is the number of guests that may boot at the same time. Zero means no limit.
 	StartLimit int
 	// PauseTimeout is how long a checkpoint or a migration may keep a guest paused, in addition to the time for
@@ -69,14 +71,18 @@ type Reconciler struct {
 	hotplug     *hotplug
 	migrations  *migrations
 	checkpoints *checkpoints
+	protector   *protector
 }
 
 // New returns a Reconciler. Call Scan before the first pass.
 func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
-	t := &guestTable{Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{}}
+	t := &guestTable{
+		Env: env, jobs: jobs, machines: map[string]*machine{}, consoles: map[string]bool{},
+		protections: map[string]*protection{}, standbys: map[string]*standby{},
+	}
 	l := &launcher{
 		Env: env, table: t, volumes: o.Volumes, ports: o.Ports, networks: o.Networks, dirs: o.Dirs, seeds: o.Seeds,
-		devices: o.Devices, imagePath: o.ImagePath,
+		devices: o.Devices, imagePath: o.ImagePath, faultTolerant: o.FaultTolerant,
 	}
 	hp := &hotplug{Env: env, table: t, launcher: l, volumes: o.Volumes}
 	pauses := pauseLimit(cmp.Or(o.PauseTimeout, time.Minute))
@@ -87,6 +93,9 @@ func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 		migrations: &migrations{
 			Env: env, table: t, launcher: l, hotplug: hp, pauses: pauses,
 			volumes: o.Volumes, networks: o.Networks, transport: o.Transport, drivers: o.Hypervisors,
+		},
+		protector: &protector{
+			Env: env, table: t, launcher: l, hotplug: hp, volumes: o.Volumes, transport: o.Transport, drivers: o.Hypervisors,
 		},
 		checkpoints: &checkpoints{
 			Env: env, table: t, launcher: l, hotplug: hp, pauses: pauses, volumes: o.Volumes, drivers: o.Hypervisors,

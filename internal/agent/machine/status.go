@@ -36,6 +36,7 @@ type observation struct {
 	reason       string
 	acceleration hypervisor.Acceleration
 	machineType  string
+	trackable    bool
 	guest        *argonv1.GuestInfo
 	// limits describes the limits that could not be applied.
 	limits string
@@ -113,7 +114,7 @@ func whyStopped(m *catalogv1.Machine) string {
 func observeGuest(m *catalogv1.Machine, g guestSeen, disks disksSeen) observation {
 	o := observation{
 		state: stateRunning, acceleration: g.acceleration, machineType: g.machineType, guest: g.info,
-		limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy,
+		limits: g.limits.detail, devices: g.hardware.detail, unhealthy: g.status.Unhealthy, trackable: g.trackable,
 	}
 	o.diskSizes = g.hardware.reported
 	switch {
@@ -158,7 +159,7 @@ func (o observation) apply(m *catalogv1.Machine, serverID string, now time.Time)
 		Acceleration: accelerationOf(o.acceleration), MachineType: o.machineType, Starts: old.GetStarts(), Since: old.GetSince(),
 		Guest: o.guest, AwaitsStartOrder: o.awaitsOrder,
 		LimitsDetail: o.limits, DevicesDetail: o.devices, Unhealthy: o.unhealthy, DiskSizes: o.diskSizes,
-		PreparedImage: o.prepared, LastFailure: fieldlimit.Truncate(o.lastFailure), Crashes: o.crashes,
+		PreparedImage: o.prepared, LastFailure: fieldlimit.Truncate(o.lastFailure), Crashes: o.crashes, Trackable: o.trackable,
 	}
 	if next.LastFailure == "" && old.GetEpoch() == next.Epoch {
 		next.LastFailure = old.GetLastFailure()
@@ -174,7 +175,7 @@ func (o observation) apply(m *catalogv1.Machine, serverID string, now time.Time)
 	if same && !markedLost && old.GetReason() == next.Reason && old.GetAcceleration() == next.Acceleration &&
 		proto.Equal(old.GetGuest(), next.Guest) &&
 		old.GetLimitsDetail() == o.limits && old.GetDevicesDetail() == o.devices && old.GetMachineType() == next.MachineType &&
-		old.GetCrashes() == o.crashes &&
+		old.GetCrashes() == o.crashes && old.GetTrackable() == o.trackable &&
 		old.GetLastFailure() == next.LastFailure && proto.Equal(old.GetPreparedImage(), o.prepared) &&
 		slices.EqualFunc(old.GetDiskSizes(), o.diskSizes, func(a, b *argonv1.DiskSize) bool { return proto.Equal(a, b) }) {
 		return false

@@ -21,6 +21,10 @@ type guestTable struct {
 	machines map[string]*machine
 	// consoles holds the machines whose last console output is stored on this server.
 	consoles map[string]bool
+	// protections holds the streams to standbys, by machine ID.
+	protections map[string]*protection
+	// standbys holds the standbys of other servers' guests, by their own IDs.
+	standbys map[string]*standby
 	// probe is the result of the acceleration probe, or nil until the probe has succeeded.
 	probe *hypervisor.Probe
 	// reprobeAt is when the probe is repeated, after a wait of reprobeDelay.
@@ -83,6 +87,8 @@ type guest struct {
 	watched bool
 	// found is set if the guest was started by an earlier run of the daemon.
 	found bool
+	// held is set if the guest's packets may be held for a standby.
+	held bool
 	// killed is set if the agent killed the guest, so its exit is not a crash.
 	killed bool
 	// resumedAfterMigration is when the guest was resumed after a migration.
@@ -133,8 +139,11 @@ func (t *guestTable) markAdopted(ctx context.Context, g *guest, handle hyperviso
 	if err != nil {
 		t.Log.Warn("failed to query guest machine type", "guest", g.id, "err", err)
 	}
+	trackable, ok := handle.(hypervisor.Trackable)
+	isTrackable := ok && trackable.IsTrackable()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	g.trackable = isTrackable
 	g.plugger, _ = handle.(hypervisor.Plugger)
 	g.handle, g.adopted, g.since, g.machineType = handle, true, t.Now(), about.Machine
 	g.setStatus(now, g.since) // Measure a halt from the current time, because the guest may have run during the query.

@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/history"
+	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/proxy"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -78,6 +79,10 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 	})
 	s.Add(Spoofing{ServerID: "S", State: router.Relink, Read: func() (map[string]uint64, error) {
 		return map[string]uint64{layout.TapName("R", mac): 6}, nil
+	}})
+	router.Machines.Get("R").Spec.OnFailure = argonv1.FailoverPolicy_FAILOVER_POLICY_CONTINUE
+	s.Add(Protection{ServerID: "S", State: router.Relink, Read: func() map[string]faulttolerance.Stats {
+		return map[string]faulttolerance.Stats{"R": {}}
 	}})
 	st.Routes.Put("W", &catalogv1.Route{Meta: &argonv1.Meta{Name: "www"}})
 	s.Add(Routes{State: state, Read: func(context.Context) (map[string]proxy.Stats, error) {

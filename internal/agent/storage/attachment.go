@@ -69,6 +69,9 @@ func (a *attachment) Disk() hypervisor.Disk { return a.disk }
 // Device implements agentvolume.Attachment.
 func (a *attachment) Device() volume.Device { return a.Attachment }
 
+// Intercept implements agentvolume.Interceptor.
+func (a *attachment) Intercept(d volume.Device) { a.nbd.Intercept(d) }
+
 // Err implements agentvolume.Attachment.
 func (a *attachment) Err() error { return markRestartRequired(a.Attachment.Err()) }
 

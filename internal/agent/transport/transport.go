@@ -1,4 +1,4 @@
-// Package transport carries a guest's state to the destination of a live migration.
+// Package transport carries a guest's state to the destination of a live migration, or to its standby.
 //
 // It provides the connections between the hypervisors of two servers and the handshake that opens
 // them. The agent decides which guests migrate and whether a local guest expects a migration. The
@@ -17,6 +17,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/nofollow"
@@ -26,6 +27,9 @@ import (
 
 // ALPN is the protocol name of a migration connection.
 const ALPN = "argon-state/1"
+
+// StandbyPrefix, followed by a standby's ID, takes the place of a guest ID for the stream of a fault-tolerant machine.
+const StandbyPrefix = "standby/"
 
 const (
 	stateReady   byte = 1
@@ -44,6 +48,8 @@ type Transport struct {
 	// Awaits returns nil if the given guest on this server expects a migration from fromServerID,
 	// and otherwise an error that explains why not.
 	Awaits func(ctx context.Context, fromServerID, guestID string) error
+	// Standby creates the standby with the given ID, if this server expects its stream from fromServerID.
+	Standby func(ctx context.Context, fromServerID, id string) (Receiver, error)
 	// Dir returns a guest's private directory.
 	Dir func(guestID string) string
 	Log *slog.Logger
@@ -80,7 +86,7 @@ func sendHandshake(ctx context.Context, conn net.Conn, guestID string) error {
 		return fmt.Errorf("read migration handshake reply: %w", err)
 	}
 	if answer[0] != stateReady {
-		return errors.New("the destination server has no guest waiting for this migration")
+		return errors.New("the destination server is not waiting for this guest")
 	}
 	if !stop() {
 		return ctx.Err()
@@ -88,19 +94,23 @@ func sendHandshake(ctx context.Context, conn net.Conn, guestID string) error {
 	return conn.SetDeadline(time.Time{})
 }
 
-// Serve relays an incoming migration to the local guest that expects it, until the transfer ends or
-// ctx is done.
+// Serve passes an incoming stream to the local guest or standby that expects it, until the transfer ends or ctx is done.
 func (t *Transport) Serve(ctx context.Context, conn *tls.Conn, serverID string) {
-	guest, err := t.accept(ctx, conn, serverID)
+	receive, err := t.accept(ctx, conn, serverID)
 	if err != nil {
-		t.Log.Warn("rejected incoming migration", "server", serverID, "err", err)
+		t.Log.Warn("rejected incoming guest state", "server", serverID, "err", err)
 		_ = conn.Close()
 		return
 	}
-	splice.Join(ctx, conn, guest)
+	if err := receive(ctx, conn); err != nil {
+		t.Log.Info("a stream of guest state has ended", "server", serverID, "err", err)
+	}
 }
 
-func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) (net.Conn, error) {
+// Receiver reads a stream, and closes the connection.
+type Receiver = func(context.Context, net.Conn) error
+
+func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) (Receiver, error) {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer stop()
 	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
@@ -110,31 +120,36 @@ func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) 
 	if err != nil {
 		return nil, err
 	}
-	refuse := func(err error) (net.Conn, error) {
+	receive, err := t.receiver(ctx, serverID, guestID)
+	if err != nil {
 		_, werr := conn.Write([]byte{stateRefused})
 		return nil, errors.Join(err, werr)
 	}
-	if err := t.awaits(ctx, serverID, guestID); err != nil {
-		return refuse(err)
+	// After a failure, the receiver finds the connection broken.
+	if _, err := conn.Write([]byte{stateReady}); err != nil || conn.SetDeadline(time.Time{}) != nil {
+		splice.Reset(conn)
+	}
+	return receive, nil
+}
+
+// receiver finds the destination of a stream, with a timeout that leaves time to reply to the handshake.
+func (t *Transport) receiver(ctx context.Context, serverID, guestID string) (Receiver, error) {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout/2)
+	defer cancel()
+	if id, ok := strings.CutPrefix(guestID, StandbyPrefix); ok {
+		return t.Standby(ctx, serverID, id)
+	}
+	if err := t.Awaits(ctx, serverID, guestID); err != nil {
+		return nil, err
 	}
 	guest, err := nofollow.Dial(ctx, hypervisor.IncomingSocket(t.Dir(guestID)))
 	if err != nil {
-		return refuse(err)
+		return nil, err
 	}
-	if _, err := conn.Write([]byte{stateReady}); err != nil {
-		return nil, errors.Join(err, guest.Close())
-	}
-	if err := conn.SetDeadline(time.Time{}); err != nil {
-		return nil, errors.Join(err, guest.Close())
-	}
-	return guest, nil
-}
-
-// awaits calls t.Awaits with a timeout that leaves time to reply to the handshake.
-func (t *Transport) awaits(ctx context.Context, serverID, guestID string) error {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout/2)
-	defer cancel()
-	return t.Awaits(ctx, serverID, guestID)
+	return func(ctx context.Context, conn net.Conn) error {
+		splice.Join(ctx, conn, guest)
+		return nil
+	}, nil
 }
 
 func readGuestID(r io.Reader) (string, error) {

@@ -91,6 +91,27 @@ func (rc *Reconciler) Disk(volumeID, machineID string) (disk hypervisor.Disk, re
 	return v.attachment.Disk(), chans.IsClosed(v.attachment.Ready()), nil
 }
 
+// Device returns a volume that is attached for a machine, or reconcile.ErrStale.
+func (rc *Reconciler) Device(volumeID, machineID string) (device.Device, error) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	v := rc.volumes[volumeID]
+	if v == nil || v.attached.use != forMachine || v.attached.machineID != machineID {
+		return nil, reconcile.ErrStale
+	}
+	return v.attachment.Device(), nil
+}
+
+// Intercept routes the requests of a volume's guest through d, or directly to the volume if d is nil. It lasts until the volume
+// is detached.
+func (rc *Reconciler) Intercept(volumeID string, d device.Device) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if a, ok := rc.volume(volumeID).attachment.(Interceptor); ok {
+		a.Intercept(d)
+	}
+}
+
 // JoinSnapshot joins a group snapshot of attached volumes. See Driver.JoinSnapshot.
 func (rc *Reconciler) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
 	return rc.driver.JoinSnapshot(ctx, group, volumes, stop)

@@ -71,3 +71,8 @@ type Attachment interface {
 // but never flushed. Attach can fail with this error, and an existing attachment can end with it.
 // The guest must restart, as after a power failure.
 var ErrGuestRestartRequired = errors.New("unflushed writes may be lost; the guest must restart")
+
+// Interceptor is an Attachment that serves a guest; see nbd.Server.Intercept.
+type Interceptor interface {
+	Intercept(device.Device)
+}

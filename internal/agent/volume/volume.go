@@ -180,6 +180,9 @@ func attachBlockedReason(st *catalog.State, v *catalogv1.Volume, serverID string
 	if v.GetRemoving() {
 		return fmt.Sprintf("volume %s is being removed", name)
 	}
+	if want.use == forMachine && record.StandbyHolds(st.Machines.Get(want.machineID)) {
+		return "the machine's standby must first be removed" // It would not learn of the writes through a new attachment.
+	}
 	if why := driver.For(v).AttachBlocker(st, v, serverID); why != "" {
 		return why
 	}

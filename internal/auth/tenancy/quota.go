@@ -99,6 +99,9 @@ func (u *Usage) addMachine(st *catalog.State, m *catalogv1.Machine) {
 	spec, active := m.GetSpec(), m.GetAssignment().GetActiveHardware()
 	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
 	u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	if record.FaultTolerant(spec) { // The standby needs as much again.
+		u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	}
 	u.IPs += bridgedNICs(st, spec)
 	u.reserveCheckpoints(st, m)
 }

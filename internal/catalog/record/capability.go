@@ -9,14 +9,15 @@ import (
 
 // The capabilities that a server can report.
 const (
-	CapNetworks   = argonv1.Capability_CAPABILITY_NETWORKS
-	CapVLANs      = argonv1.Capability_CAPABILITY_VLANS
-	CapContainers = argonv1.Capability_CAPABILITY_CONTAINERS
-	CapTPM        = argonv1.Capability_CAPABILITY_TPM
-	CapNFSServer  = argonv1.Capability_CAPABILITY_NFS_SERVER
-	CapNFSClient  = argonv1.Capability_CAPABILITY_NFS_CLIENT
-	CapRBDClient  = argonv1.Capability_CAPABILITY_RBD_CLIENT
-	CapCephServer = argonv1.Capability_CAPABILITY_CEPH_SERVER
+	CapNetworks       = argonv1.Capability_CAPABILITY_NETWORKS
+	CapVLANs          = argonv1.Capability_CAPABILITY_VLANS
+	CapContainers     = argonv1.Capability_CAPABILITY_CONTAINERS
+	CapFaultTolerance = argonv1.Capability_CAPABILITY_FAULT_TOLERANCE
+	CapTPM            = argonv1.Capability_CAPABILITY_TPM
+	CapNFSServer      = argonv1.Capability_CAPABILITY_NFS_SERVER
+	CapNFSClient      = argonv1.Capability_CAPABILITY_NFS_CLIENT
+	CapRBDClient      = argonv1.Capability_CAPABILITY_RBD_CLIENT
+	CapCephServer     = argonv1.Capability_CAPABILITY_CEPH_SERVER
 )
 
 // HasCapability reports whether a server has reported a capability.

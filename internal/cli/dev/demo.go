@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -32,9 +34,10 @@ func NewDemoCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Show that machines, apps and shares survive a server failure",
-		Long: `Starts servers on this host and runs a machine. As root, it also runs apps, and
-a share that two more machines write to. It then kills a server without warning
-and verifies that its workloads restart elsewhere with every acknowledged write.
+		Long: `Starts servers on this host and runs a machine. As root, it also runs apps, a
+fault-tolerant machine, and a share that two more machines write to. It then
+kills a server without warning and verifies that its workloads continue
+elsewhere with every acknowledged write.
 The exit code is 0 only if all checks pass.
 ` + "`make demo`" + ` builds the required files.`,
 		Example: "  argon demo\n  argon demo --servers 5 --keep",
@@ -86,6 +89,11 @@ type demo struct {
 	// host cannot serve shares.
 	share  *argonv1.Share
 	ledger *ledgerWatch
+	// tally is the connection to the fault-tolerant machine, and tallied receives its result. Both are nil if this host cannot
+	// run such a machine.
+	tally    net.Conn
+	tallied  chan tallyResult
+	isKilled atomic.Bool
 }
 
 // These constants configure the demo's machine.
@@ -111,12 +119,15 @@ func (d *demo) run(ctx context.Context) error {
 		{"create a shared file system with three replicas", d.createShare},
 		{"create a machine with its disk replicated on two servers", d.create},
 		{"create two more machines on other servers, which mount the share", d.createWriters},
+		{"create a fault-tolerant machine on the first machine's server", d.createProtected},
 		{"let the first machine write: it counts, fsyncs each number, then reports it over HTTP", d.count},
 		{"run an app with three instances, and a counter app on a volume", d.runApps},
 		{"let the share's clients append to one file under a lock", d.shareFiles},
+		{"count over one TCP connection to the fault-tolerant machine", d.connectProtected},
 		{"kill the first machine's server: SIGKILL to all its processes at once", d.kill},
 		{"wait until the machine runs on another server", d.failover},
-		{"wait until it counts again", d.countAgain},
+		{"check that the fault-tolerant machine has kept its connection", d.verifyProtected},
+		{"wait until the first machine counts again", d.countAgain},
 		{"check for lost writes", d.verifyNoLostWrites},
 		{"check that the apps run and have lost no writes", d.verifyApps},
 		{"check that both machines still append to the shared file", d.verifyShare},
@@ -144,6 +155,9 @@ func (d *demo) finish(ctx context.Context, keep bool) error {
 	}
 	if d.ledger != nil {
 		d.ledger.stop()
+	}
+	if d.tally != nil {
+		_ = d.tally.Close()
 	}
 	if d.api != nil {
 		d.api.Close()
@@ -259,6 +273,7 @@ func (d *demo) kill(ctx context.Context) (string, error) {
 	if err := d.home.Kill(ctx); err != nil {
 		return "", err
 	}
+	d.isKilled.Store(true)
 	return fmt.Sprintf("%s was killed; the last reported number was %d", d.home.Name, d.watch.highest(d.firstBoot)), nil
 }
 

@@ -202,6 +202,7 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "on failure", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(record.FormatEnum(v.GetSpec().GetOnFailure()))
 	}},
+	{Name: "protection", Value: protectionCell},
 	{Name: "checkpoints", Value: func(m *argonv1.Machine) output.Cell {
 		every := m.GetSpec().GetCheckpointInterval().AsDuration()
 		if every == 0 {
@@ -347,4 +348,17 @@ confirmation. Without a terminal it requires --yes.`,
 
 func printMachine(sess *session.Session, f output.Format, v *argonv1.Machine) error {
 	return output.PrintOne(sess.Out, f, v, Columns(sess))
+}
+
+// protectionCell describes the standby of a fault-tolerant machine.
+func protectionCell(m *argonv1.Machine) output.Cell {
+	switch p := m.GetStatus().GetProtection(); {
+	case p == nil:
+		return output.Plain("")
+	case !p.GetProtected():
+		return output.Cell{Text: "none: " + p.GetReason(), Color: output.Yellow}
+	default:
+		return output.Plain(fmt.Sprintf("standby on %s since %s; adds %v to each packet",
+			p.GetStandby(), output.Time(p.GetSince()), p.GetAddedLatency().AsDuration()))
+	}
 }

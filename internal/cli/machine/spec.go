@@ -71,7 +71,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 			"applies to each NIC, and to all published ports combined; 0 means no limit")
 	f.StringVar(&s.onFailure, "on-failure", "",
 		"failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, "+
-			"or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
+			"continue on a standby without a reboot (preview), or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
 	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval,
 		"interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")
@@ -92,7 +92,7 @@ func (s *specFlags) add(cmd *cobra.Command) {
 	completion.Words(cmd, "priority", "low", workload.DefaultPriority, "high", "highest")
 	completion.Words(cmd, "firmware", "bios", "uefi")
 	completion.Words(cmd, "acceleration", "auto", "kvm", "tcg")
-	completion.Words(cmd, "on-failure", "restart", "resume", "stay")
+	completion.Words(cmd, "on-failure", "restart", "resume", "continue", "stay")
 }
 
 // specField pairs a flag with the MachineSpec field that the flag sets. The field is identified by
@@ -147,7 +147,7 @@ func (s *specFlags) fields() []specField {
 			put(func(m *argonv1.MachineSpec) { m.Limits.NetworkBytesPerSecond = uint64(s.networkRate) }),
 		},
 		{"on-failure", "on_failure", func(m *argonv1.MachineSpec) (err error) {
-			m.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume or stay")
+			m.OnFailure, err = cliflag.ParseEnum[argonv1.FailoverPolicy](s.onFailure, "restart, resume, continue or stay")
 			return err
 		}},
 		{"checkpoint-interval", "checkpoint_interval", func(m *argonv1.MachineSpec) (err error) {

@@ -76,7 +76,9 @@ func (c checker) machine(was, is, next *catalogv1.Machine) error {
 		next.MachineVersion = v
 	}
 	c.run(was, is, next)
+	standby(was, is, next)
 	return errors.Join(
+		checkReport(is.GetAssignment().GetStandby(), maxPart), checkReport(is.GetAssignment().GetUnprotected(), maxPart),
 		c.hardware(was, is, next),
 		checkReport(is.GetStatus(), maxStatus), checkReport(is.GetInstanceOf().GetResult(), maxPart),
 	)
@@ -111,6 +113,18 @@ func (c checker) migration(was, is, next *catalogv1.Machine) error {
 		next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
 	}
 	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))
+}
+
+// standby validates what the primary says about a standby that the controller has named. It may advance or remove it.
+func standby(was, is, next *catalogv1.Machine) {
+	switch old, requested := record.StandbyOf(was), record.StandbyOf(is); {
+	case old == nil:
+	case requested == nil:
+		next.Assignment.Standby, next.Assignment.Unprotected = nil, is.GetAssignment().GetUnprotected()
+	case old.GetPhase() <= requested.GetPhase() && requested.GetPhase() <= record.StandbyAbandoned:
+		s := next.GetAssignment().GetStandby()
+		s.Phase, s.Since, s.Latency = requested.GetPhase(), requested.GetSince(), requested.GetLatency()
+	}
 }
 
 // describes reports whether a migration report matches the assignment's current migration. The

@@ -413,3 +413,28 @@ func TestMachineVersionMustBePortable(t *testing.T) {
 		}
 	}
 }
+
+func TestPrimaryOnlyAdvancesItsStandby(t *testing.T) {
+	for name, tt := range map[string]struct {
+		machine string
+		change  func(*catalogv1.Assignment)
+		allowed bool
+	}{
+		"validate":             {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyValid }, true},
+		"remove":               {"m-me", func(a *catalogv1.Assignment) { a.Standby = nil }, true},
+		"go back":              {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyNamed }, false},
+		"take over":            {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyTakingOver }, false},
+		"choose a server":      {"m-me", func(a *catalogv1.Assignment) { a.Standby.ServerId = "third" }, false},
+		"validate, as standby": {"m-other", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyValid }, false},
+	} {
+		st := fixture()
+		for id, standby := range map[string]string{"m-me": "other", "m-other": "me"} {
+			a := st.Machines.Get(id).GetAssignment()
+			a.Standby = &catalogv1.Standby{Id: "s", ServerId: standby, Epoch: a.GetEpoch(), Phase: record.StandbySyncing}
+		}
+		update := edit(&st.Machines, tt.machine, func(m *machine) { tt.change(m.GetAssignment()) })
+		if _, err := checkUpdate(st, "me", []named{update}); (err == nil) != tt.allowed {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}

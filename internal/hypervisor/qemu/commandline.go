@@ -58,7 +58,8 @@ func commandLine(s hypervisor.Spec, noOutbound bool) ([]string, error) {
 		return nil, err
 	}
 	if b.IsPC() {
-		args = slices.Concat(args, pcArgs(s), backends, modelArgs(s), disks, seedArgs(s), hugePageArgs(s), hostDeviceArgs(s))
+		args = slices.Concat(args, pcArgs(s), backends, modelArgs(s), disks, seedArgs(s))
+		args = slices.Concat(args, hugePageArgs(s), trackableArgs(s), hostDeviceArgs(s))
 	} else {
 		args = slices.Concat(args, b.machineArgs(s), backends, disks, b.deviceArgs(s))
 	}

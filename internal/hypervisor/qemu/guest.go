@@ -69,7 +69,9 @@ func (g *guest) release() {
 }
 
 // Reset implements hypervisor.Guest.
-func (g *guest) Reset(ctx context.Context) error { return g.monitor.execute(ctx, "system_reset", nil) }
+func (g *guest) Reset(ctx context.Context) error {
+	return g.run.withRunState(ctx, 1, func() error { return g.monitor.execute(ctx, "system_reset", nil) })
+}
 
 // Kill implements hypervisor.Guest.
 func (g *guest) Kill(ctx context.Context) error {

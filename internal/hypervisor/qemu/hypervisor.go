@@ -34,6 +34,8 @@ type Options struct {
 	Binary string
 	// Runner runs the QEMU processes.
 	Runner proc.Runner
+	// Files is the fd store of Runner. Without it, no guest is trackable.
+	Files FileStore
 	// Dir returns a guest's directory.
 	Dir func(guestID string) string
 	// Credential returns the Unix user and group of the test guest that checks whether KVM works. It
@@ -110,23 +112,23 @@ func (h *Hypervisor) Start(ctx context.Context, spec hypervisor.Spec) (hyperviso
 	if err := initVarStore(ctx, spec); err != nil {
 		return nil, err
 	}
-	return h.start(ctx, spec, func(g *guest, ctx context.Context) error { return g.boot(ctx, spec) })
+	return h.start(ctx, spec, nil, func(g *guest, ctx context.Context) error { return g.boot(ctx, spec) })
 }
 
 // Receive implements hypervisor.Receiver.
 func (h *Hypervisor) Receive(ctx context.Context, spec hypervisor.Spec) (hypervisor.Guest, error) {
 	receive := func(g *guest, ctx context.Context) error { return g.migrator.receive(ctx, spec.MigrationConnections) }
-	return h.start(ctx, spec, receive, incoming...)
+	return h.start(ctx, spec, nil, receive, incoming...)
 }
 
 // start launches QEMU and then calls the callback, which either boots the guest or prepares it for
 // an incoming migration.
 func (h *Hypervisor) start(
-	ctx context.Context, spec hypervisor.Spec, begin func(*guest, context.Context) error, more ...string,
+	ctx context.Context, spec hypervisor.Spec, memory *os.File, begin func(*guest, context.Context) error, more ...string,
 ) (hypervisor.Guest, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout(spec))
 	defer cancel()
-	g, err := h.launch(ctx, spec, more...)
+	g, err := h.launch(ctx, spec, memory, more...)
 	if err != nil {
 		return nil, err
 	}
@@ -150,8 +152,8 @@ var capabilities = hypervisor.Capabilities{
 func (h *Hypervisor) Capabilities() hypervisor.Capabilities { return capabilities }
 
 // launch starts QEMU, appending the given extra arguments to its command line, and connects to it.
-// On error it kills the process.
-func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...string) (*guest, error) {
+// On error it kills the process. memory is nil unless a trackable guest starts with existing memory.
+func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, memory *os.File, more ...string) (*guest, error) {
 	if err := capabilities.Check(spec); err != nil {
 		return nil, err
 	}
@@ -175,9 +177,15 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 			return nil, err
 		}
 	}
+	files, started, err := h.lendMemory(ctx, spec, memory)
+	if err != nil {
+		return nil, err
+	}
 	pid, err := h.opts.Runner.Start(ctx, proc.Process{
 		ID: spec.ID, Path: command[0], Args: command[1:], Dir: spec.Dir, LogPath: qemuLogPath(spec.Dir), Limits: limits(spec),
+		Files: files,
 	})
+	started()
 	if err != nil {
 		// The start request may have succeeded despite the error, so QEMU may be running and must
 		// be killed.
@@ -187,6 +195,11 @@ func (h *Hypervisor) launch(ctx context.Context, spec hypervisor.Spec, more ...s
 		return nil, h.abortStart(ctx, spec, err)
 	}
 	g, err := h.attach(ctx, spec.ID, pid)
+	if err == nil && spec.Trackable {
+		if failed := g.enableTracking(); failed != nil { // The guest runs all the same.
+			g.log.Warn("the guest cannot be fault-tolerant", "guest", g.id, "err", failed)
+		}
+	}
 	if err == nil {
 		err = g.pinVCPUs(ctx, spec.CPUSet)
 	}

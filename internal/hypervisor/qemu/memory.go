@@ -36,8 +36,6 @@ const (
 	memoryStream = "memory"
 	// savePollInterval is how often QEMU is polled for progress.
 	savePollInterval = 2 * time.Millisecond
-	// deviceStateBytes is an upper bound on the memory of a guest's devices.
-	deviceStateBytes = 128 << 20
 )
 
 // saver saves and loads a guest's memory and implements hypervisor.Saver. From PrepareSave until
@@ -123,7 +121,7 @@ func (s *saver) openSpool(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("create spool file for guest memory: %w", err)
 	}
-	spoolBytes := size.Base + size.Plugged + size.Base/64 + deviceStateBytes
+	spoolBytes := size.Base + size.Plugged + size.Base/64 + hypervisor.MaxDeviceBytes
 	err = errors.Join(os.Remove(f.Name()), unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, spoolBytes))
 	if err != nil {
 		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", spoolBytes, s.spoolDir, err), f.Close())
@@ -289,7 +287,7 @@ func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
 func (h *Hypervisor) Restore(ctx context.Context, spec hypervisor.Spec, memory io.Reader) (hypervisor.Guest, error) {
 	started, cancel := context.WithTimeout(ctx, startTimeout(spec))
 	defer cancel()
-	g, err := h.launch(started, spec, incoming...)
+	g, err := h.launch(started, spec, nil, incoming...)
 	if err != nil {
 		return nil, err
 	}

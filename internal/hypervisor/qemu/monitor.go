@@ -33,6 +33,8 @@ type monitor struct {
 	// crash is set once the guest is known to have crashed. QEMU's run state is not enough, because a
 	// checkpoint that resumes the guest would reset it, and a watchdog expires only once.
 	crash atomic.Pointer[hypervisor.PauseReason]
+	// poweredOff is set once the guest has powered itself off. QEMU keeps its run state if the guest was being paused just then.
+	poweredOff atomic.Bool
 
 	mu   sync.Mutex
 	qmp  *qmp.Client // nil if not connected
@@ -205,6 +207,9 @@ func (mon *monitor) onEvent(e qmp.Event) {
 		mon.crash.CompareAndSwap(nil, &reason)
 	} else if !isHostEvent(e) && !mon.events.Allow() {
 		mon.crash.CompareAndSwap(nil, new(hypervisor.PauseReason("flood of device events")))
+	}
+	if e.Name == "SHUTDOWN" {
+		mon.poweredOff.Store(true)
 	}
 	if !isChangeEvent(e) {
 		return

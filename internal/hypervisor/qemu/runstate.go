@@ -75,6 +75,9 @@ func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	if crash := r.monitor.crash.Load(); crash != nil && (answer.Status == "running" || answer.Status == "paused") {
 		return hypervisor.Status{State: hypervisor.Crashed, Reason: *crash}, nil
 	}
+	if r.monitor.poweredOff.Load() {
+		return hypervisor.Status{State: hypervisor.ShutDown}, nil
+	}
 	if state, ok := runStates[answer.Status]; ok {
 		return hypervisor.Status{State: state}, nil
 	}

@@ -121,6 +121,7 @@ func machineStatus(st *catalog.State, m *catalogv1.Machine) *argonv1.MachineStat
 	if target := m.GetFailoverTarget().GetServerId(); target != "" {
 		s.FailoverTarget, s.FailoverReady = resource.ServerName(st, target), placement.Alive(st, target) && st.IsPrepared(m)
 	}
+	s.Protection = protectionOf(st, m)
 	for _, w := range st.Usage.Get(at).GetWorkloads() {
 		if w.GetMachineId() == m.GetMeta().GetId() && record.Running(m) {
 			s.CpuPercent = proto.Uint32(w.GetCpuPercent())

@@ -55,8 +55,8 @@ func RejectMachineSettings(_ *catalog.State, app *catalogv1.App) error {
 			return resource.Invalidf("%s: %s applies only to virtual machines", is, f.JSONName())
 		}
 	}
-	if spec.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME {
-		return resource.Invalidf("%s: a container cannot resume from a checkpoint: use the failover policy restart or stay", is)
+	if spec.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || record.FaultTolerant(spec) {
+		return resource.Invalidf("%s: a container's memory cannot move to another server: use the failover policy restart or stay", is)
 	}
 	return nil
 }

@@ -23,6 +23,9 @@ func checkScheduling(name string, s *argonv1.MachineSpec) error {
 	if err := cmp.Or(hardware.CheckDedicated(s), resource.CheckLabels(s.GetServerLabels())); err != nil {
 		return resource.Invalidf("machine %s: %w", name, err)
 	}
+	if obstacle := hardware.ContinueObstacle(s); record.FaultTolerant(s) && obstacle != "" {
+		return resource.Invalidf("machine %s: the failover policy continue cannot be combined with %s", name, obstacle)
+	}
 	return nil
 }
 

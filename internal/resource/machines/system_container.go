@@ -54,8 +54,8 @@ func checkSystemSpec(name string, s *argonv1.MachineSpec) error {
 		return resource.Invalidf("%s: a system container supports only command, environment, pidsLimit and ownNetworkConfig", is)
 	case len(s.GetShares()) > 0: // A container with shares has the host's user IDs, and must not have CAP_SYS_ADMIN.
 		return resource.Invalidf("%s: a system container cannot mount shares: use a virtual machine or an app", is)
-	case s.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME:
-		return resource.Invalidf("%s: a container cannot resume from a checkpoint: use the failover policy restart or stay", is)
+	case s.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || record.FaultTolerant(s):
+		return resource.Invalidf("%s: a container's memory cannot move to another server: use the failover policy restart or stay", is)
 	case slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return cmp.Or(n.GetNetworkId(), "user") == "user" }):
 		return resource.Invalidf("%s: a system container has no user-mode networking: choose a network with --network", is)
 	}

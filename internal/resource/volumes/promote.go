@@ -40,6 +40,13 @@ func (s Service) PromoteReplica(ctx context.Context, req *argonv1.PromoteReplica
 		}
 		s.Env.SetChangedBy(ctx, st, promoted.GetMeta())
 		txn.Put(promoted)
+		for m := range st.MachinesOf(v.GetMeta().GetId()) {
+			if record.StandbyOf(m) != nil { // Its memory would not match the older data.
+				m = proto.CloneOf(m)
+				record.Unprotect(m, "a stale replica was promoted", false, s.Env.Now())
+				txn.Put(m)
+			}
+		}
 		if id := v.GetAttachment().GetServerId(); id != "" && !placement.Alive(st, id) {
 			txn.WhileLost(id, st.Servers.Get(id).GetMeta().GetRevision())
 		}

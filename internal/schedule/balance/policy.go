@@ -149,6 +149,8 @@ func HoldReason(st *catalog.State, m *catalogv1.Machine, now time.Time) string {
 		return "it is pinned"
 	case record.Stays(m) && m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
 		return "its failover policy is stay"
+	case record.FaultTolerant(m.GetSpec()) && m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:
+		return "it would have no standby during the migration"
 	case m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN &&
 		m.GetSpec().GetModel().GetXenMode() == hardware.XenPV &&
 		m.GetSpec().GetRebalance() != argonv1.RebalancePolicy_REBALANCE_POLICY_ALWAYS:

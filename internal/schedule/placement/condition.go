@@ -105,6 +105,11 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			return record.HasCapability(s, record.CapTPM)
 		})
 	}
+	if d.FaultTolerant {
+		add(errors.New("fault tolerance needs an x86-64 server with Linux 6.7 or later"), func(s *argonv1.Server) bool {
+			return record.HasCapability(s, record.CapFaultTolerance)
+		})
+	}
 	if d.NFSServer {
 		add(errors.New("no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs"),
 			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSServer) })

@@ -26,6 +26,8 @@ type Demand struct {
 	NoEmulation, NoXen, Emulated bool
 	// KeepsAcceleration is set if the machine must not fall back to emulation.
 	KeepsAcceleration bool
+	// FaultTolerant is set for the standby of a machine.
+	FaultTolerant bool
 	// Nested is set if the guest runs its own hypervisor.
 	Nested bool
 	// MachineVersion is the version of QEMU's machine type that the guest needs, or "" if any will do.

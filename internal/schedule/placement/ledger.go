@@ -119,6 +119,7 @@ func (l *Ledger) releaseMachine(m *catalogv1.Machine) {
 func (l *Ledger) touchMachine(m *catalogv1.Machine) {
 	l.touch(m.GetAssignment().GetServerId(), partCompute)
 	l.touch(m.GetAssignment().GetMigration().GetToServerId(), partCompute)
+	l.touch(record.StandbyServer(m), partCompute)
 }
 
 // PutVolume adds or replaces a volume.

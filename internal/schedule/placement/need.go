@@ -60,3 +60,11 @@ func NeedOf(m *catalogv1.Machine) Need {
 	}
 	return n
 }
+
+// StandbyNeed returns the resources reserved for a machine's standby, which must be able to run the guest at any time.
+func StandbyNeed(m *catalogv1.Machine) Need {
+	m = record.AsStarted(m)
+	n := NeedOf(m)
+	n.MemoryBytes += hardware.StandbyBufferBytes(m.GetSpec())
+	return n
+}

@@ -37,6 +37,10 @@ func allocatedCompute(st *catalog.State, s *argonv1.Server, serverID string) (cp
 		cpus += m.GetSpec().GetCpus()
 		memory += NeedOf(m).MemoryOn(s)
 	}
+	for m := range st.MachinesWithStandbyOn(serverID) {
+		need := StandbyNeed(m)
+		cpus, memory = cpus+need.CPUs, memory+need.MemoryOn(s)
+	}
 	return cpus, memory + hugePageMemory(s) + driver.Deployed(st).MemoryOn(s)
 }
 

@@ -47,6 +47,7 @@ func (t touched) addRef(st *catalog.State, r catalog.Ref) {
 	case catalog.KindMachine:
 		a := st.Machines.Get(r.ID).GetAssignment()
 		t[a.GetServerId()], t[a.GetMigration().GetToServerId()] = struct{}{}, struct{}{}
+		t[a.GetStandby().GetServerId()] = struct{}{}
 	case catalog.KindVolume:
 		t.addReplicaServers(st.Volumes.Get(r.ID))
 		for c := range st.ClonesOfVolume(r.ID) { // The amount that remains to be copied for a clone depends on the base's size.

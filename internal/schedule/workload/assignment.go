@@ -21,7 +21,7 @@ func Assign(a *catalogv1.Assignment, serverID string) {
 	if record.Restarting(a) {
 		a.Move = nil
 	}
-	a.ServerId, a.Epoch, a.Unfenced = serverID, record.NextEpoch(a), false
+	a.ServerId, a.Epoch, a.Unfenced, a.Standby = serverID, record.NextEpoch(a), false, nil
 }
 
 // Unassign removes a stopped workload from its server.
@@ -30,6 +30,7 @@ func Unassign(a *catalogv1.Assignment) {
 		a.LastServerId = a.GetServerId()
 	}
 	a.ServerId, a.Move, a.Unfenced, a.Devices = "", nil, false, nil
+	a.Standby, a.Unprotected = nil, nil
 }
 
 // RequestMove requests that a workload stop on its server and start on another.

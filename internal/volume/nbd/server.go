@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -67,6 +68,8 @@ type Server struct {
 	stopping   chan struct{} // stopping is closed when the server stops accepting connections and requests.
 	wg         sync.WaitGroup
 	buffers    buffers
+	// interceptor receives the requests instead of opts.Device, unless it is nil.
+	interceptor atomic.Pointer[volume.Device]
 
 	mu    sync.Mutex
 	conns map[uint64]*conn
@@ -89,6 +92,23 @@ func Serve(ctx context.Context, opts Options) (*Server, error) {
 	s.wg.Go(s.accept)
 	s.cancelStop = context.AfterFunc(ctx, s.stop)
 	return s, nil
+}
+
+// Intercept submits all further requests to d, which wraps the exported device. If d is nil, they go to that device again.
+func (s *Server) Intercept(d volume.Device) {
+	if d == nil {
+		s.interceptor.Store(nil)
+	} else {
+		s.interceptor.Store(&d)
+	}
+}
+
+func (s *Server) submit(r *volume.Request) {
+	if d := s.interceptor.Load(); d != nil {
+		(*d).Submit(r)
+	} else {
+		s.opts.Device.Submit(r)
+	}
 }
 
 // Listen creates a Unix socket that only its owner can connect to. Linux applies the descriptor's

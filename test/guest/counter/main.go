@@ -3,6 +3,7 @@
 // returned, so that a test can check whether an acknowledged write was lost.
 //
 //	counter DEVICE
+//	counter tally DEVICE   (see tally.go)
 //
 // Package internal/cli/devcluster/counter parses the published report. This is a
 // program instead of a shell loop because starting processes is so slow under
@@ -27,8 +28,11 @@ const (
 )
 
 func main() {
+	if len(os.Args) == 3 && os.Args[1] == "tally" {
+		log.Fatal(tally(os.Args[2]))
+	}
 	if len(os.Args) != 2 {
-		log.Fatal("usage: counter DEVICE")
+		log.Fatal("usage: counter [tally] DEVICE")
 	}
 	log.Fatal(run(os.Args[1]))
 }

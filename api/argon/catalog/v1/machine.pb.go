@@ -12,6 +12,7 @@ import (
 	v1 "github.com/argon-cluster/argon/api/argon/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -24,6 +25,70 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+// StandbyPhase only advances. The controller and the primary may remove a standby in any phase.
+type StandbyPhase int32
+
+const (
+	StandbyPhase_STANDBY_PHASE_UNSPECIFIED StandbyPhase = 0
+	// The controller has chosen the server.
+	StandbyPhase_STANDBY_PHASE_NAMED StandbyPhase = 1
+	// The primary is copying the guest.
+	StandbyPhase_STANDBY_PHASE_SYNCING StandbyPhase = 2
+	// The standby has a complete checkpoint, and nothing later has left the primary.
+	StandbyPhase_STANDBY_PHASE_VALID StandbyPhase = 3
+	// As VALID, but the primary has lost the guest's process.
+	StandbyPhase_STANDBY_PHASE_ABANDONED StandbyPhase = 4
+	// The controller has assigned the machine to the standby's server.
+	StandbyPhase_STANDBY_PHASE_TAKING_OVER StandbyPhase = 5
+)
+
+// Enum value maps for StandbyPhase.
+var (
+	StandbyPhase_name = map[int32]string{
+		0: "STANDBY_PHASE_UNSPECIFIED",
+		1: "STANDBY_PHASE_NAMED",
+		2: "STANDBY_PHASE_SYNCING",
+		3: "STANDBY_PHASE_VALID",
+		4: "STANDBY_PHASE_ABANDONED",
+		5: "STANDBY_PHASE_TAKING_OVER",
+	}
+	StandbyPhase_value = map[string]int32{
+		"STANDBY_PHASE_UNSPECIFIED": 0,
+		"STANDBY_PHASE_NAMED":       1,
+		"STANDBY_PHASE_SYNCING":     2,
+		"STANDBY_PHASE_VALID":       3,
+		"STANDBY_PHASE_ABANDONED":   4,
+		"STANDBY_PHASE_TAKING_OVER": 5,
+	}
+)
+
+func (x StandbyPhase) Enum() *StandbyPhase {
+	p := new(StandbyPhase)
+	*p = x
+	return p
+}
+
+func (x StandbyPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StandbyPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_argon_catalog_v1_machine_proto_enumTypes[0].Descriptor()
+}
+
+func (StandbyPhase) Type() protoreflect.EnumType {
+	return &file_argon_catalog_v1_machine_proto_enumTypes[0]
+}
+
+func (x StandbyPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StandbyPhase.Descriptor instead.
+func (StandbyPhase) EnumDescriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{0}
+}
 
 // Machine is a virtual machine. The catalog ensures that its spec, run, assignment and status are
 // always present.
@@ -415,7 +480,9 @@ type MachineStatus struct {
 	// The machine is waiting for a machine that is earlier in the start order.
 	AwaitsStartOrder bool `protobuf:"varint,24,opt,name=awaits_start_order,json=awaitsStartOrder,proto3" json:"awaits_start_order,omitempty"`
 	// The number of consecutive crashes under the current assignment. A minute of uptime resets the count.
-	Crashes       uint32 `protobuf:"varint,25,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	Crashes uint32 `protobuf:"varint,25,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	// The guest can have a standby. Otherwise it must first be migrated or restarted.
+	Trackable     bool `protobuf:"varint,26,opt,name=trackable,proto3" json:"trackable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,6 +643,13 @@ func (x *MachineStatus) GetCrashes() uint32 {
 	return 0
 }
 
+func (x *MachineStatus) GetTrackable() bool {
+	if x != nil {
+		return x.Trackable
+	}
+	return false
+}
+
 // Assignment records which server runs a machine. The controller creates it, and the servers
 // involved record their progress in it.
 type Assignment struct {
@@ -611,7 +685,11 @@ type Assignment struct {
 	FormerServerId string `protobuf:"bytes,11,opt,name=former_server_id,json=formerServerId,proto3" json:"former_server_id,omitempty"`
 	// The server's devices that are allocated to the machine, in the order of
 	// MachineSpec.device_pools.
-	Devices       []*v1.HostDevice `protobuf:"bytes,12,rep,name=devices,proto3" json:"devices,omitempty"`
+	Devices []*v1.HostDevice `protobuf:"bytes,12,rep,name=devices,proto3" json:"devices,omitempty"`
+	// The standby of a fault-tolerant machine. It is void unless it has the assignment's epoch.
+	Standby *Standby `protobuf:"bytes,13,opt,name=standby,proto3" json:"standby,omitempty"`
+	// Why the machine last lost or did not get a standby.
+	Unprotected   *Unprotected `protobuf:"bytes,14,opt,name=unprotected,proto3" json:"unprotected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -730,6 +808,188 @@ func (x *Assignment) GetDevices() []*v1.HostDevice {
 	return nil
 }
 
+func (x *Assignment) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+func (x *Assignment) GetUnprotected() *Unprotected {
+	if x != nil {
+		return x.Unprotected
+	}
+	return nil
+}
+
+// Standby is a copy of a running guest in the memory of another server (docs/decisions/0130).
+type Standby struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Never reused.
+	Id       string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ServerId string `protobuf:"bytes,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// The epoch of the assignment whose guest is copied.
+	Epoch uint64       `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Phase StandbyPhase `protobuf:"varint,4,opt,name=phase,proto3,enum=argon.catalog.v1.StandbyPhase" json:"phase,omitempty"`
+	// When the phase began.
+	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
+	// The mean delay of the guest's packets, to within a quarter.
+	Latency *durationpb.Duration `protobuf:"bytes,6,opt,name=latency,proto3" json:"latency,omitempty"`
+	// The guest's acceleration and machine type.
+	Acceleration  v1.Acceleration `protobuf:"varint,7,opt,name=acceleration,proto3,enum=argon.v1.Acceleration" json:"acceleration,omitempty"`
+	MachineType   string          `protobuf:"bytes,8,opt,name=machine_type,json=machineType,proto3" json:"machine_type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Standby) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Standby) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
+}
+
+func (x *Standby) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Standby) GetPhase() StandbyPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return StandbyPhase_STANDBY_PHASE_UNSPECIFIED
+}
+
+func (x *Standby) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Standby) GetLatency() *durationpb.Duration {
+	if x != nil {
+		return x.Latency
+	}
+	return nil
+}
+
+func (x *Standby) GetAcceleration() v1.Acceleration {
+	if x != nil {
+		return x.Acceleration
+	}
+	return v1.Acceleration(0)
+}
+
+func (x *Standby) GetMachineType() string {
+	if x != nil {
+		return x.MachineType
+	}
+	return ""
+}
+
+// Unprotected explains why a fault-tolerant machine has no standby.
+type Unprotected struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Reason string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	Since  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
+	// The number of standbys in a row that have failed early. It delays the next one.
+	Failures      uint32 `protobuf:"varint,3,opt,name=failures,proto3" json:"failures,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Unprotected) Reset() {
+	*x = Unprotected{}
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Unprotected) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Unprotected) ProtoMessage() {}
+
+func (x *Unprotected) ProtoReflect() protoreflect.Message {
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Unprotected.ProtoReflect.Descriptor instead.
+func (*Unprotected) Descriptor() ([]byte, []int) {
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Unprotected) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Unprotected) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Unprotected) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
 // Move requests that a machine leave its server. The machine is stopped there and started on the
 // server where it is placed next.
 type Move struct {
@@ -749,7 +1009,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -761,7 +1021,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[5]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -774,7 +1034,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{5}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Move) GetFromServerId() string {
@@ -825,7 +1085,7 @@ type ReportedState struct {
 
 func (x *ReportedState) Reset() {
 	*x = ReportedState{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -837,7 +1097,7 @@ func (x *ReportedState) String() string {
 func (*ReportedState) ProtoMessage() {}
 
 func (x *ReportedState) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[6]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -850,7 +1110,7 @@ func (x *ReportedState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportedState.ProtoReflect.Descriptor instead.
 func (*ReportedState) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{6}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReportedState) GetState() v1.MachineState {
@@ -886,7 +1146,7 @@ type PreparedImage struct {
 
 func (x *PreparedImage) Reset() {
 	*x = PreparedImage{}
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -898,7 +1158,7 @@ func (x *PreparedImage) String() string {
 func (*PreparedImage) ProtoMessage() {}
 
 func (x *PreparedImage) ProtoReflect() protoreflect.Message {
-	mi := &file_argon_catalog_v1_machine_proto_msgTypes[7]
+	mi := &file_argon_catalog_v1_machine_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -911,7 +1171,7 @@ func (x *PreparedImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparedImage.ProtoReflect.Descriptor instead.
 func (*PreparedImage) Descriptor() ([]byte, []int) {
-	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{7}
+	return file_argon_catalog_v1_machine_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PreparedImage) GetImageId() string {
@@ -932,7 +1192,7 @@ var File_argon_catalog_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7\x04\n" +
+	"\x1eargon/catalog/v1/machine.proto\x12\x10argon.catalog.v1\x1a\x16argon/v1/machine.proto\x1a\x13argon/v1/meta.proto\x1a\x19argon/v1/permission.proto\x1a\x15argon/v1/server.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7\x04\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12.\n" +
@@ -971,7 +1231,7 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\tdetaching\x18\x05 \x03(\tR\tdetaching\x12#\n" +
 	"\rgeneration_id\x18\x06 \x01(\tR\fgenerationId\x12/\n" +
 	"\tboot_once\x18\a \x01(\x0e2\x12.argon.v1.BootFromR\bbootOnce\x12\x16\n" +
-	"\x06paused\x18\b \x01(\bR\x06paused\"\xee\x05\n" +
+	"\x06paused\x18\b \x01(\bR\x06paused\"\x8c\x06\n" +
 	"\rMachineStatus\x12,\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
@@ -993,7 +1253,8 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\x0eprepared_image\x18\x16 \x01(\v2\x1f.argon.catalog.v1.PreparedImageR\rpreparedImage\x12!\n" +
 	"\flast_failure\x18\x17 \x01(\tR\vlastFailure\x12,\n" +
 	"\x12awaits_start_order\x18\x18 \x01(\bR\x10awaitsStartOrder\x12\x18\n" +
-	"\acrashes\x18\x19 \x01(\rR\acrashes\"\x99\x04\n" +
+	"\acrashes\x18\x19 \x01(\rR\acrashes\x12\x1c\n" +
+	"\ttrackable\x18\x1a \x01(\bR\ttrackable\"\x8f\x05\n" +
 	"\n" +
 	"Assignment\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\tR\bserverId\x12\x14\n" +
@@ -1009,7 +1270,22 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\bunfenced\x18\n" +
 	" \x01(\bR\bunfenced\x12(\n" +
 	"\x10former_server_id\x18\v \x01(\tR\x0eformerServerId\x12.\n" +
-	"\adevices\x18\f \x03(\v2\x14.argon.v1.HostDeviceR\adevices\"\xb1\x01\n" +
+	"\adevices\x18\f \x03(\v2\x14.argon.v1.HostDeviceR\adevices\x123\n" +
+	"\astandby\x18\r \x01(\v2\x19.argon.catalog.v1.StandbyR\astandby\x12?\n" +
+	"\vunprotected\x18\x0e \x01(\v2\x1d.argon.catalog.v1.UnprotectedR\vunprotected\"\xc8\x02\n" +
+	"\aStandby\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\tR\bserverId\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x124\n" +
+	"\x05phase\x18\x04 \x01(\x0e2\x1e.argon.catalog.v1.StandbyPhaseR\x05phase\x120\n" +
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x123\n" +
+	"\alatency\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12:\n" +
+	"\facceleration\x18\a \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\x12!\n" +
+	"\fmachine_type\x18\b \x01(\tR\vmachineType\"s\n" +
+	"\vUnprotected\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x120\n" +
+	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
+	"\bfailures\x18\x03 \x01(\rR\bfailures\"\xb1\x01\n" +
 	"\x04Move\x12$\n" +
 	"\x0efrom_server_id\x18\x01 \x01(\tR\ffromServerId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x120\n" +
@@ -1022,7 +1298,14 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\tunhealthy\x18\x03 \x01(\bR\tunhealthy\"@\n" +
 	"\rPreparedImage\x12\x19\n" +
 	"\bimage_id\x18\x01 \x01(\tR\aimageId\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05errorB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
+	"\x05error\x18\x02 \x01(\tR\x05error*\xb6\x01\n" +
+	"\fStandbyPhase\x12\x1d\n" +
+	"\x19STANDBY_PHASE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13STANDBY_PHASE_NAMED\x10\x01\x12\x19\n" +
+	"\x15STANDBY_PHASE_SYNCING\x10\x02\x12\x17\n" +
+	"\x13STANDBY_PHASE_VALID\x10\x03\x12\x1b\n" +
+	"\x17STANDBY_PHASE_ABANDONED\x10\x04\x12\x1d\n" +
+	"\x19STANDBY_PHASE_TAKING_OVER\x10\x05B?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_argon_catalog_v1_machine_proto_rawDescOnce sync.Once
@@ -1036,69 +1319,81 @@ func file_argon_catalog_v1_machine_proto_rawDescGZIP() []byte {
 	return file_argon_catalog_v1_machine_proto_rawDescData
 }
 
-var file_argon_catalog_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_argon_catalog_v1_machine_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_argon_catalog_v1_machine_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_argon_catalog_v1_machine_proto_goTypes = []any{
-	(*Machine)(nil),               // 0: argon.catalog.v1.Machine
-	(*FailoverTarget)(nil),        // 1: argon.catalog.v1.FailoverTarget
-	(*MachineRun)(nil),            // 2: argon.catalog.v1.MachineRun
-	(*MachineStatus)(nil),         // 3: argon.catalog.v1.MachineStatus
-	(*Assignment)(nil),            // 4: argon.catalog.v1.Assignment
-	(*Move)(nil),                  // 5: argon.catalog.v1.Move
-	(*ReportedState)(nil),         // 6: argon.catalog.v1.ReportedState
-	(*PreparedImage)(nil),         // 7: argon.catalog.v1.PreparedImage
-	(*v1.Meta)(nil),               // 8: argon.v1.Meta
-	(*v1.MachineSpec)(nil),        // 9: argon.v1.MachineSpec
-	(*v1.InstanceOf)(nil),         // 10: argon.v1.InstanceOf
-	(v1.WorkloadKind)(0),          // 11: argon.v1.WorkloadKind
-	(v1.HostAccess)(0),            // 12: argon.v1.HostAccess
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(v1.DesiredState)(0),          // 14: argon.v1.DesiredState
-	(*v1.Resume)(nil),             // 15: argon.v1.Resume
-	(v1.BootFrom)(0),              // 16: argon.v1.BootFrom
-	(v1.MachineState)(0),          // 17: argon.v1.MachineState
-	(v1.Acceleration)(0),          // 18: argon.v1.Acceleration
-	(*v1.GuestInfo)(nil),          // 19: argon.v1.GuestInfo
-	(*v1.DiskSize)(nil),           // 20: argon.v1.DiskSize
-	(*v1.Migration)(nil),          // 21: argon.v1.Migration
-	(*v1.MigrationReport)(nil),    // 22: argon.v1.MigrationReport
-	(*v1.Hardware)(nil),           // 23: argon.v1.Hardware
-	(*v1.HostDevice)(nil),         // 24: argon.v1.HostDevice
+	(StandbyPhase)(0),             // 0: argon.catalog.v1.StandbyPhase
+	(*Machine)(nil),               // 1: argon.catalog.v1.Machine
+	(*FailoverTarget)(nil),        // 2: argon.catalog.v1.FailoverTarget
+	(*MachineRun)(nil),            // 3: argon.catalog.v1.MachineRun
+	(*MachineStatus)(nil),         // 4: argon.catalog.v1.MachineStatus
+	(*Assignment)(nil),            // 5: argon.catalog.v1.Assignment
+	(*Standby)(nil),               // 6: argon.catalog.v1.Standby
+	(*Unprotected)(nil),           // 7: argon.catalog.v1.Unprotected
+	(*Move)(nil),                  // 8: argon.catalog.v1.Move
+	(*ReportedState)(nil),         // 9: argon.catalog.v1.ReportedState
+	(*PreparedImage)(nil),         // 10: argon.catalog.v1.PreparedImage
+	(*v1.Meta)(nil),               // 11: argon.v1.Meta
+	(*v1.MachineSpec)(nil),        // 12: argon.v1.MachineSpec
+	(*v1.InstanceOf)(nil),         // 13: argon.v1.InstanceOf
+	(v1.WorkloadKind)(0),          // 14: argon.v1.WorkloadKind
+	(v1.HostAccess)(0),            // 15: argon.v1.HostAccess
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(v1.DesiredState)(0),          // 17: argon.v1.DesiredState
+	(*v1.Resume)(nil),             // 18: argon.v1.Resume
+	(v1.BootFrom)(0),              // 19: argon.v1.BootFrom
+	(v1.MachineState)(0),          // 20: argon.v1.MachineState
+	(v1.Acceleration)(0),          // 21: argon.v1.Acceleration
+	(*v1.GuestInfo)(nil),          // 22: argon.v1.GuestInfo
+	(*v1.DiskSize)(nil),           // 23: argon.v1.DiskSize
+	(*v1.Migration)(nil),          // 24: argon.v1.Migration
+	(*v1.MigrationReport)(nil),    // 25: argon.v1.MigrationReport
+	(*v1.Hardware)(nil),           // 26: argon.v1.Hardware
+	(*v1.HostDevice)(nil),         // 27: argon.v1.HostDevice
+	(*durationpb.Duration)(nil),   // 28: google.protobuf.Duration
 }
 var file_argon_catalog_v1_machine_proto_depIdxs = []int32{
-	8,  // 0: argon.catalog.v1.Machine.meta:type_name -> argon.v1.Meta
-	9,  // 1: argon.catalog.v1.Machine.spec:type_name -> argon.v1.MachineSpec
-	2,  // 2: argon.catalog.v1.Machine.run:type_name -> argon.catalog.v1.MachineRun
-	4,  // 3: argon.catalog.v1.Machine.assignment:type_name -> argon.catalog.v1.Assignment
-	3,  // 4: argon.catalog.v1.Machine.status:type_name -> argon.catalog.v1.MachineStatus
-	10, // 5: argon.catalog.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
-	11, // 6: argon.catalog.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
-	12, // 7: argon.catalog.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
-	1,  // 8: argon.catalog.v1.Machine.failover_target:type_name -> argon.catalog.v1.FailoverTarget
-	13, // 9: argon.catalog.v1.FailoverTarget.since:type_name -> google.protobuf.Timestamp
-	14, // 10: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
-	15, // 11: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
-	16, // 12: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
-	17, // 13: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
-	13, // 14: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
-	18, // 15: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
-	19, // 16: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
-	20, // 17: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
-	6,  // 18: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
-	7,  // 19: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
-	5,  // 20: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
-	21, // 21: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
-	22, // 22: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
-	23, // 23: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
-	13, // 24: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
-	24, // 25: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
-	13, // 26: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
-	17, // 27: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
-	13, // 28: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	11, // 0: argon.catalog.v1.Machine.meta:type_name -> argon.v1.Meta
+	12, // 1: argon.catalog.v1.Machine.spec:type_name -> argon.v1.MachineSpec
+	3,  // 2: argon.catalog.v1.Machine.run:type_name -> argon.catalog.v1.MachineRun
+	5,  // 3: argon.catalog.v1.Machine.assignment:type_name -> argon.catalog.v1.Assignment
+	4,  // 4: argon.catalog.v1.Machine.status:type_name -> argon.catalog.v1.MachineStatus
+	13, // 5: argon.catalog.v1.Machine.instance_of:type_name -> argon.v1.InstanceOf
+	14, // 6: argon.catalog.v1.Machine.kind:type_name -> argon.v1.WorkloadKind
+	15, // 7: argon.catalog.v1.Machine.required_grants:type_name -> argon.v1.HostAccess
+	2,  // 8: argon.catalog.v1.Machine.failover_target:type_name -> argon.catalog.v1.FailoverTarget
+	16, // 9: argon.catalog.v1.FailoverTarget.since:type_name -> google.protobuf.Timestamp
+	17, // 10: argon.catalog.v1.MachineRun.desired:type_name -> argon.v1.DesiredState
+	18, // 11: argon.catalog.v1.MachineRun.resume:type_name -> argon.v1.Resume
+	19, // 12: argon.catalog.v1.MachineRun.boot_once:type_name -> argon.v1.BootFrom
+	20, // 13: argon.catalog.v1.MachineStatus.state:type_name -> argon.v1.MachineState
+	16, // 14: argon.catalog.v1.MachineStatus.since:type_name -> google.protobuf.Timestamp
+	21, // 15: argon.catalog.v1.MachineStatus.acceleration:type_name -> argon.v1.Acceleration
+	22, // 16: argon.catalog.v1.MachineStatus.guest:type_name -> argon.v1.GuestInfo
+	23, // 17: argon.catalog.v1.MachineStatus.disk_sizes:type_name -> argon.v1.DiskSize
+	9,  // 18: argon.catalog.v1.MachineStatus.before_loss:type_name -> argon.catalog.v1.ReportedState
+	10, // 19: argon.catalog.v1.MachineStatus.prepared_image:type_name -> argon.catalog.v1.PreparedImage
+	8,  // 20: argon.catalog.v1.Assignment.move:type_name -> argon.catalog.v1.Move
+	24, // 21: argon.catalog.v1.Assignment.migration:type_name -> argon.v1.Migration
+	25, // 22: argon.catalog.v1.Assignment.last_migration:type_name -> argon.v1.MigrationReport
+	26, // 23: argon.catalog.v1.Assignment.active_hardware:type_name -> argon.v1.Hardware
+	16, // 24: argon.catalog.v1.Assignment.last_balanced:type_name -> google.protobuf.Timestamp
+	27, // 25: argon.catalog.v1.Assignment.devices:type_name -> argon.v1.HostDevice
+	6,  // 26: argon.catalog.v1.Assignment.standby:type_name -> argon.catalog.v1.Standby
+	7,  // 27: argon.catalog.v1.Assignment.unprotected:type_name -> argon.catalog.v1.Unprotected
+	0,  // 28: argon.catalog.v1.Standby.phase:type_name -> argon.catalog.v1.StandbyPhase
+	16, // 29: argon.catalog.v1.Standby.since:type_name -> google.protobuf.Timestamp
+	28, // 30: argon.catalog.v1.Standby.latency:type_name -> google.protobuf.Duration
+	21, // 31: argon.catalog.v1.Standby.acceleration:type_name -> argon.v1.Acceleration
+	16, // 32: argon.catalog.v1.Unprotected.since:type_name -> google.protobuf.Timestamp
+	16, // 33: argon.catalog.v1.Move.since:type_name -> google.protobuf.Timestamp
+	20, // 34: argon.catalog.v1.ReportedState.state:type_name -> argon.v1.MachineState
+	16, // 35: argon.catalog.v1.ReportedState.since:type_name -> google.protobuf.Timestamp
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_argon_catalog_v1_machine_proto_init() }
@@ -1111,13 +1406,14 @@ func file_argon_catalog_v1_machine_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_argon_catalog_v1_machine_proto_rawDesc), len(file_argon_catalog_v1_machine_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   8,
+			NumEnums:      1,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_argon_catalog_v1_machine_proto_goTypes,
 		DependencyIndexes: file_argon_catalog_v1_machine_proto_depIdxs,
+		EnumInfos:         file_argon_catalog_v1_machine_proto_enumTypes,
 		MessageInfos:      file_argon_catalog_v1_machine_proto_msgTypes,
 	}.Build()
 	File_argon_catalog_v1_machine_proto = out.File

@@ -1,7 +1,8 @@
+import { durationMs } from "@bufbuild/protobuf/wkt";
 import { rpc } from "@/api/rpc";
 import { can } from "@/api/session";
 import { type Live, live, serverName } from "@/api/store";
-import { type PublishedPort } from "@/gen/argon/v1/machine_pb";
+import { type Protection, type PublishedPort } from "@/gen/argon/v1/machine_pb";
 import { Acceleration } from "@/gen/argon/v1/server_pb";
 import { count } from "@/lib/format";
 import { resourcePath } from "@/lib/kind";
@@ -35,6 +36,16 @@ export function portNames(ports: PublishedPort[] = []) {
   return starts.map((start, i) => portRangeName(ports[start], (starts[i + 1] ?? ports.length) - start));
 }
 
+function ProtectionFact({ of }: { of: Protection }) {
+  if (!of.protected) return <>None: {of.reason}</>;
+  return (
+    <>
+      Standby on {serverLink(of.standby)}, ready <Time at={of.since} />; adds{" "}
+      {of.addedLatency ? durationMs(of.addedLatency) : 0} ms to each packet
+    </>
+  );
+}
+
 function Summary({ machine }: { machine: Live<"machine"> }) {
   const { spec, status } = machine.record;
   const last = status?.lastMigration;
@@ -44,6 +55,7 @@ function Summary({ machine }: { machine: Live<"machine"> }) {
         <Facts
           of={{
             Server: serverLink(machine.status.serverName),
+            Protection: status?.protection && <ProtectionFact of={status.protection} />,
             Project: machine.project,
             Type: isSystemContainer(machine) && "System container",
             Acceleration: status?.acceleration ? Acceleration[status.acceleration] : "",

@@ -1,0 +1,78 @@
+package controller
+
+import (
+	"testing"
+	"time"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
+)
+
+// protectedFixture has a fault-tolerant machine on a. Servers a and b share a rack, and c is in the same hall.
+func protectedFixture() (fixture, *catalogv1.Machine) {
+	f := newFixture("a", "b", "c")
+	f.Cluster = &argonv1.Cluster{SchemaVersion: catalog.FaultToleranceSchema}
+	for id, zone := range map[string]string{"a": "hall/1", "b": "hall/1", "c": "hall/2"} {
+		s := f.Servers.Get(id)
+		s.Zone, s.Capabilities = zone, []argonv1.Capability{record.CapNetworks, record.CapFaultTolerance}
+	}
+	f.Networks.Put("default", overlay("default"))
+	m := f.machine("m", "a", argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.MachineState_MACHINE_STATE_RUNNING)
+	m.Spec.OnFailure, m.Status.Trackable = argonv1.FailoverPolicy_FAILOVER_POLICY_CONTINUE, true
+	m.Spec.Networks = []*argonv1.NetworkInterface{{NetworkId: "default", Mac: "52:54:00:00:00:01"}}
+	return f, m
+}
+
+func TestStandby(t *testing.T) {
+	type outcome struct {
+		server, standby, migration string
+		phase                      catalogv1.StandbyPhase
+	}
+	const named, valid, taking = record.StandbyNamed, record.StandbyValid, record.StandbyTakingOver
+	for name, tt := range map[string]struct {
+		phase  catalogv1.StandbyPhase // of a standby on c
+		change func(fixture, *catalogv1.Machine)
+		want   outcome
+	}{
+		"another zone": {0, func(fixture, *catalogv1.Machine) {}, outcome{"a", "c", "", named}},
+		"only the same zone": {0, func(f fixture, _ *catalogv1.Machine) {
+			f.Servers.Get("c").Capabilities = []argonv1.Capability{record.CapNetworks}
+		}, outcome{"a", "b", "", named}},
+		"no space for the buffer": {0, func(_ fixture, m *catalogv1.Machine) { m.Spec.MemoryBytes = 17*gib + 600<<20 }, outcome{server: "a"}},
+		"not trackable":           {0, func(_ fixture, m *catalogv1.Machine) { m.Status.Trackable = false }, outcome{server: "a", migration: "c"}},
+		"before the upgrade":      {0, func(f fixture, _ *catalogv1.Machine) { f.Cluster.SchemaVersion-- }, outcome{server: "a"}},
+		"after failures":          {0, func(_ fixture, m *catalogv1.Machine) { fail(m); fail(m) }, outcome{server: "a"}},
+		"steady":                  {valid, func(fixture, *catalogv1.Machine) {}, outcome{"a", "c", "", valid}},
+		"policy changed":          {valid, func(_ fixture, m *catalogv1.Machine) { m.Spec.OnFailure = 0 }, outcome{server: "a"}},
+		"standby lost":            {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("c") }, outcome{server: "a"}},
+		"primary lost":            {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{"c", "c", "", taking}},
+		"guest lost":              {record.StandbyAbandoned, func(fixture, *catalogv1.Machine) {}, outcome{"c", "c", "", taking}},
+		"both lost":               {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a", "c") }, outcome{server: "b"}},
+		"incomplete standby":      {record.StandbySyncing, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{server: "b"}},
+		"standby of an earlier guest": {valid, func(f fixture, m *catalogv1.Machine) {
+			f.dead("a")
+			m.Assignment.Standby.Epoch--
+		}, outcome{server: "b"}},
+	} {
+		f, m := protectedFixture()
+		if tt.phase != 0 {
+			m.Assignment.Standby = &catalogv1.Standby{Id: "s", ServerId: "c", Epoch: m.GetAssignment().GetEpoch(), Phase: tt.phase}
+		}
+		tt.change(f, m)
+		for _, a := range f.plan(time.Minute) {
+			for _, r := range a.Put {
+				if next, ok := r.(*catalogv1.Machine); ok {
+					m = next
+				}
+			}
+		}
+		a, s := m.GetAssignment(), record.StandbyOf(m)
+		if got := (outcome{a.GetServerId(), s.GetServerId(), a.GetMigration().GetToServerId(), s.GetPhase()}); got != tt.want {
+			t.Errorf("%s: got %+v, want %+v (%s)", name, got, tt.want, a.GetUnprotected().GetReason())
+		}
+	}
+}
+
+func fail(m *catalogv1.Machine) { record.Unprotect(m, "failed", true, noon) }

@@ -1,0 +1,33 @@
+package harness
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+
+	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
+)
+
+// Metrics scrapes a server's metrics.
+func (c *Cluster) Metrics(s *devcluster.Server) string {
+	c.T.Helper()
+	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
+	}}
+	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, "http://argon/metrics", nil)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	res, err := socket.RoundTrip(req)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return string(text)
+}
