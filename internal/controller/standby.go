@@ -41,7 +41,7 @@ func (p *Planner) protect(m *catalogv1.Machine) bool {
 	case workload.CheckServerLabels(m, server) != nil:
 		blocker = workload.CheckServerLabels(m, server).Error()
 	case standby.GetPhase() == record.StandbyValid && record.ToRunHere(m) && !record.HasGuest(m):
-		return false // The primary has lost the guest, and is about to say so.
+		return false // The primary has lost the guest, and is about to report that.
 	}
 	if blocker == "" {
 		return false
@@ -85,7 +85,7 @@ func (p *Planner) addStandby(m *catalogv1.Machine) bool {
 }
 
 // takeOver assigns a machine that has lost its guest to its standby, or waits for the standby's server. It returns false if the
-// machine must start anew. next is the record that the caller is preparing, and cause describes the loss.
+// machine must boot instead. next is the record that the caller is preparing, and cause describes the loss.
 func (p *Planner) takeOver(m, next *catalogv1.Machine, cause string, events []*argonv1.Event) bool {
 	serverID := workload.TakeoverServer(m)
 	if !p.st.Servers.Has(serverID) || p.lost(serverID) {

@@ -14,6 +14,9 @@ import (
 
 // This file defines the optional capabilities that fault tolerance needs; see package faulttolerance.
 
+// StandbyPrefix, followed by a standby's ID, takes the place of a guest's ID as the destination of a stream.
+const StandbyPrefix = "standby/"
+
 // MaxDeviceBytes limits the state of a guest's devices, which includes its video memory and its firmware.
 const MaxDeviceBytes = 128 << 20
 

@@ -175,6 +175,16 @@ func TestFaultToleranceLifecycle(t *testing.T) {
 	}
 	survive(c.Cluster, powerFault, true, func(after string, not ...string) { c.settle(after, not...) })
 
+	c.tally.Close()
+	began = time.Now()
+	run("cluster shutdown --yes")
+	run("cluster shutdown --cancel")
+	c.connect()
+	c.settle("a cluster shutdown")
+	if forced := c.Events(c.S(1), "machine-stop-forced", began); len(forced) > 0 {
+		t.Error("the guest did not shut down cleanly")
+	}
+
 	// Without either copy, the machine boots from its disk, with every count that a client has seen.
 	c.tally.Close()
 	c.Healthy(c.S(1), machine)

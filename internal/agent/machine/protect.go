@@ -50,12 +50,15 @@ type protectionSeen struct {
 // nextForProtection returns the primary's next step and, for a removal, the reason.
 func nextForProtection(m *catalogv1.Machine, serverID string, seen protectionSeen, allowed bool) (step protectStep, why string) {
 	standby, g := record.StandbyOf(m), seen.guest
+	stops := !record.ToRunHere(m) || g != nil && hasEnded(*g)
 	switch phase := standby.GetPhase(); {
 	case standby == nil || !reconcile.AssignedTo(m, serverID) || phase == record.StandbyAbandoned:
 	case phase == record.StandbyTakingOver && g != nil:
 		return removeStandby, "its standby has just taken over"
 	case phase == record.StandbyTakingOver:
-	case !record.ToRunHere(m) || g != nil && hasEnded(*g):
+	case stops && phase == record.StandbyNamed:
+		// The controller may not know of the stop, and would name the next standby at once.
+	case stops:
 		return removeStandby, "it is not running"
 	case g == nil && phase == record.StandbyValid:
 		return yieldToStandby, ""

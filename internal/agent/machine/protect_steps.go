@@ -13,7 +13,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
-	"github.com/argon-cluster/argon/internal/agent/transport"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/chans"
@@ -60,7 +59,7 @@ type protector struct {
 	drivers   hypervisor.Registry
 }
 
-// observeRecords tells each stream whether its machine's record still names its standby, and cleans up after ended streams.
+// observeRecords passes each machine's record to its stream, and cleans up after ended streams.
 func (p *Pass) observeRecords() {
 	t := p.rc.table
 	for id, local := range t.protections {
@@ -222,7 +221,7 @@ func (pr *protector) stream(ctx context.Context, m *catalogv1.Machine, local *pr
 		return fmt.Errorf("track the guest's state: %w", err)
 	}
 	defer o.Guest.Close()
-	if o.Conn, err = pr.transport.Open(ctx, record.StandbyServer(m), transport.StandbyPrefix+local.standbyID); err != nil {
+	if o.Conn, err = pr.transport.Open(ctx, record.StandbyServer(m), hypervisor.StandbyPrefix+local.standbyID); err != nil {
 		return fmt.Errorf("connect to the standby: %w", err)
 	}
 	if o.Disks, err = pr.devices(m); err != nil {

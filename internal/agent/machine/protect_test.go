@@ -30,6 +30,7 @@ func TestNextForProtection(t *testing.T) {
 		"stream failed":       {valid, protectionSeen{guest: running, begun: true, protected: true, failure: "lost"}, removeFailedStandby},
 		"disk grows":          {valid, protectionSeen{guest: running, begun: true, next: grow}, removeStandby},
 		"powered off":         {valid, protectionSeen{guest: off, begun: true, next: kill}, removeStandby},
+		"powered off early":   {named, protectionSeen{guest: off, next: kill}, noProtectStep},
 		"QEMU died":           {valid, protectionSeen{begun: true, failure: "lost"}, yieldToStandby},
 		"QEMU is killed":      {valid, protectionSeen{guest: running, begun: true, failure: "lost", next: kill}, noProtectStep},
 		"QEMU died too early": {syncing, protectionSeen{begun: true}, removeFailedStandby},

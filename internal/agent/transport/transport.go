@@ -28,9 +28,6 @@ import (
 // ALPN is the protocol name of a migration connection.
 const ALPN = "argon-state/1"
 
-// StandbyPrefix, followed by a standby's ID, takes the place of a guest ID for the stream of a fault-tolerant machine.
-const StandbyPrefix = "standby/"
-
 const (
 	stateReady   byte = 1
 	stateRefused byte = 2
@@ -136,7 +133,7 @@ func (t *Transport) accept(ctx context.Context, conn net.Conn, serverID string) 
 func (t *Transport) receiver(ctx context.Context, serverID, guestID string) (Receiver, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout/2)
 	defer cancel()
-	if id, ok := strings.CutPrefix(guestID, StandbyPrefix); ok {
+	if id, ok := strings.CutPrefix(guestID, hypervisor.StandbyPrefix); ok {
 		return t.Standby(ctx, serverID, id)
 	}
 	if err := t.Awaits(ctx, serverID, guestID); err != nil {

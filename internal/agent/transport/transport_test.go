@@ -123,14 +123,14 @@ func TestAcceptMigration(t *testing.T) {
 			_, _ = io.ReadFull(there, got[:])
 			answer <- got[0]
 		}()
-		guest, err := c.accept(t.Context(), here, tt.from)
+		receive, err := c.accept(t.Context(), here, tt.from)
 		if got := <-answer; got != tt.want || (err == nil) != (tt.want == stateReady) {
 			t.Errorf("migration of %s from %s: reply %d, %v", tt.guest, tt.from, got, err)
 		}
-		if guest != nil {
-			_ = guest.Close()
-		}
 		_, _ = here.Close(), there.Close()
+		if receive != nil {
+			_ = receive(t.Context(), here) // It closes the guest's socket.
+		}
 	}
 }
 

@@ -71,7 +71,8 @@ func (s *specFlags) add(cmd *cobra.Command) {
 			"applies to each NIC, and to all published ports combined; 0 means no limit")
 	f.StringVar(&s.onFailure, "on-failure", "",
 		"failover `POLICY` when the machine's server is lost: restart, resume from the last checkpoint, "+
-			"continue on a standby without a reboot (preview), or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
+			"continue on a standby without a reboot (preview), "+
+			"or stay on that server (a new machine defaults to restart, or to stay with a local volume)")
 	f.DurationVar(&s.checkpointInterval, "checkpoint-interval", s.checkpointInterval,
 		"interval between automatic checkpoints; 0 disables them")
 	f.Uint32Var(&s.kept, "keep", s.kept, "number of automatic checkpoints to keep")

@@ -1,7 +1,7 @@
 // Package dirtypages finds the pages of a memory mapping that another process has written to. The process does not cooperate.
 //
 // The pages are write-protected with userfaultfd(2) in its asynchronous mode: the kernel lifts the protection of a page at the
-// first write, and notifies nobody. The ioctl PAGEMAP_SCAN then lists the unprotected pages. Both need Linux 6.7; see
+// first write, without notifying a process. The ioctl PAGEMAP_SCAN then lists the unprotected pages. Both need Linux 6.7; see
 // Documentation/admin-guide/mm/pagemap.rst. The caller needs CAP_SYS_PTRACE.
 //
 // The package knows nothing about guests or about the contents of the pages.

@@ -208,7 +208,7 @@ func (mon *monitor) onEvent(e qmp.Event) {
 	} else if !isHostEvent(e) && !mon.events.Allow() {
 		mon.crash.CompareAndSwap(nil, new(hypervisor.PauseReason("flood of device events")))
 	}
-	if e.Name == "SHUTDOWN" {
+	if isPowerOff(e) {
 		mon.poweredOff.Store(true)
 	}
 	if !isChangeEvent(e) {
@@ -218,6 +218,12 @@ func (mon *monitor) onEvent(e qmp.Event) {
 	case mon.changed <- struct{}{}:
 	default:
 	}
+}
+
+// isPowerOff reports whether e says that the guest, and not a signal, has shut QEMU down.
+func isPowerOff(e qmp.Event) bool {
+	var data struct{ Guest bool }
+	return e.Name == "SHUTDOWN" && json.Unmarshal(e.Data, &data) == nil && data.Guest
 }
 
 // isHostEvent reports whether the host can cause floods of events like e, which are then not the guest's fault.

@@ -169,7 +169,7 @@ func (t *tracker) capture(ctx context.Context, paused func(devices []byte) error
 		return false, err
 	}
 	if status, err := t.guest.run.status(ctx); err != nil || status.Reason != hypervisor.ByRequest {
-		return false, err // The guest has stopped by itself. The next stream replaces this one.
+		return false, err // The guest had just stopped for another reason. QEMU closes this stream when it gets the next one.
 	}
 	devices, err := t.saveDevices(ctx, stream)
 	if err != nil {

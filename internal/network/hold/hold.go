@@ -76,7 +76,7 @@ func (q *Queue) add(name string) error {
 	return setFilter(guest, append(passReleased, redirect(holder, 0)...))
 }
 
-// createTap creates a device that lasts until fd is closed, and sends nothing by itself.
+// createTap creates a device that lasts until fd is closed, and on which the host sends nothing.
 func createTap(fd int) (netlink.Link, error) {
 	request, _ := unix.NewIfreq(layout.Prefix + "h%d")
 	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)

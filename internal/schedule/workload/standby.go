@@ -20,6 +20,8 @@ func StandbyBlocker(st *catalog.State, m *catalogv1.Machine) string {
 		return "some servers have not been upgraded"
 	case !record.ToRunHere(m) || !record.HasGuest(m):
 		return "it is not running"
+	case st.Cluster.GetShutdown() != nil:
+		return "the cluster is shutting down"
 	case a.GetMigration() != nil || a.GetMove() != nil:
 		return "it is moving to another server"
 	case PendingCheckpoint(st, m) != nil:
