@@ -175,7 +175,7 @@ func (m *Mapping) Written(r Range) (written []Range, _ error) {
 
 // region is struct page_region, and scanArgument is struct pm_scan_arg.
 type (
-	region       struct{ start, end, categories uint64 }
+	region       struct{ start, end, _ uint64 }
 	scanArgument struct {
 		size, flags, start, end, walkEnd uint64
 		regions                          *region
