@@ -34,7 +34,7 @@ func TestSchema(t *testing.T) {
 	for _, tc := range []struct {
 		version, says string
 	}{
-		{"8", "catalog: unsupported schema version: found 8, but this binary supports up to 7; install the newer argon on this server"},
+		{"9", "catalog: unsupported schema version: found 9, but this binary supports up to 8; install the newer argon on this server"},
 		{"0", "catalog: unsupported schema version: found 0, but this binary requires 3; install the older argon on this server"},
 		{"x", `catalog: unsupported schema version: "x" is not a number; restore a backup`},
 	} {
