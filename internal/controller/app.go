@@ -73,7 +73,7 @@ func (p *Planner) prepareInstances(app *catalogv1.App, instances map[uint32]*cat
 		}
 	}
 	for _, number := range slices.Sorted(maps.Keys(surplus)) {
-		if m := surplus[number]; !record.ToRun(m) {
+		if m := surplus[number]; !record.ToRun(m) && !isEndedSurge(app, m) {
 			p.removeInstance(m)
 			instances[number] = p.st.Machines.Get(m.GetMeta().GetId())
 		}

@@ -47,10 +47,17 @@ func (p *Planner) surge(app *catalogv1.App, regular []*catalogv1.Machine, m *cat
 		return p.createSurge(app, required)
 	case !required && (p.lacksCapacity(m) || slices.ContainsFunc(regular, p.lacksCapacity)):
 		return surgeState{}
-	case appplan.Serving(m), needed && record.ToRun(m) && m.GetInstanceOf().GetRevision() == app.GetRevision():
+	case appplan.Serving(m), needed && isEndedSurge(app, m), needed && record.ToRun(m) && m.GetInstanceOf().GetRevision() == app.GetRevision():
 		return surgeState{instance: p.syncInstance(app, m), pending: needed && !p.isSettled(app, m)}
 	}
 	return surgeState{pending: needed} // The instance is left over from an earlier update.
+}
+
+// isEndedSurge reports whether m is the surge instance of the present update, and has exited without a restart. Its result decides
+// whether the update proceeds.
+func isEndedSurge(app *catalogv1.App, m *catalogv1.Machine) bool {
+	return app.GetUpdating() && m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_STOPPED &&
+		m.GetInstanceOf().GetNumber() == appplan.SurgeNumber(app.GetSpec()) && appplan.Ending(app, m) != appplan.TaskRunning
 }
 
 // createSurge plans the creation of the surge instance. If that is impossible, the update waits if

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -255,4 +257,22 @@ func TestFailoverDuringUpdateKeepsTheHealthyRevision(t *testing.T) {
 	r.Leases.Delete("a")
 	r.advance(time.Minute)
 	r.expectRunning("good", 1)
+}
+
+// A surge instance that is not restarted counts like a regular one, instead of being replaced without end.
+func TestSurgeInstanceEnds(t *testing.T) {
+	for _, fails := range []bool{false, true} {
+		app := webApp()
+		app.Spec.Instances = new(uint32(1))
+		r := newAppCluster(t, app, "a", "b")
+		r.settle()
+		if r.ending = "once"; fails {
+			r.badTask = appplan.SurgeNumber(app.GetSpec())
+		}
+		r.update(proto.CloneOf(app.GetSpec()), "once")
+		r.advance(time.Minute)
+		if got := r.Apps.Get("g"); got.GetUpdating() || got.GetFailedUpdate().GetRolledBack() != fails || r.Machines.Len() != 1 {
+			t.Errorf("the surge instance fails = %v: %d instances of %v", fails, r.Machines.Len(), got)
+		}
+	}
 }

@@ -63,6 +63,8 @@ type appCluster struct {
 	maxHealthy int
 	// prepared is the result that agents report for an instance's next image.
 	prepared *catalogv1.PreparedImage
+	// ending is a command whose instances end like tasks, because they are not restarted.
+	ending string
 	// endlessTasks keeps job tasks from completing.
 	endlessTasks bool
 	// clockOffset is how far the agents' clocks are ahead of the leader's.
@@ -126,7 +128,8 @@ func (r *appCluster) agent(m *catalogv1.Machine) *catalogv1.Machine {
 	case r.bad != "" && slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.bad):
 		state, reason = argonv1.MachineState_MACHINE_STATE_FAILED, "exit status 1"
 	}
-	if c := next.GetInstanceOf(); c.GetRun() > 0 && !r.endlessTasks && record.Running(m) && r.now.Sub(m.GetStatus().GetSince().AsTime()) >= time.Second {
+	ends := m.GetInstanceOf().GetRun() > 0 && !r.endlessTasks || slices.Contains(m.GetSpec().GetContainer().GetCommand(), r.ending)
+	if c := next.GetInstanceOf(); ends && record.Running(m) && r.now.Sub(m.GetStatus().GetSince().AsTime()) >= time.Second {
 		c.Result, next.Run.Desired = &argonv1.TaskResult{Description: "exit status 0", Time: timestamppb.New(r.now)}, argonv1.DesiredState_DESIRED_STATE_STOPPED
 		if c.GetNumber() == r.badTask {
 			c.Result.Code = 1
