@@ -56,7 +56,7 @@ func RejectMachineSettings(_ *catalog.State, app *catalogv1.App) error {
 		}
 	}
 	if spec.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || record.FaultTolerant(spec) {
-		return resource.Invalidf("%s: a container's memory cannot move to another server: use the failover policy restart or stay", is)
+		return resource.Invalidf("%s: a container cannot resume from a checkpoint or a standby: use the policy restart or stay", is)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func checkSystemSpec(name string, s *argonv1.MachineSpec) error {
 	case len(s.GetShares()) > 0: // A container with shares has the host's user IDs, and must not have CAP_SYS_ADMIN.
 		return resource.Invalidf("%s: a system container cannot mount shares: use a virtual machine or an app", is)
 	case s.GetOnFailure() == argonv1.FailoverPolicy_FAILOVER_POLICY_RESUME || record.FaultTolerant(s):
-		return resource.Invalidf("%s: a container's memory cannot move to another server: use the failover policy restart or stay", is)
+		return resource.Invalidf("%s: a container cannot resume from a checkpoint or a standby: use the policy restart or stay", is)
 	case slices.ContainsFunc(s.GetNetworks(), func(n *argonv1.NetworkInterface) bool { return cmp.Or(n.GetNetworkId(), "user") == "user" }):
 		return resource.Invalidf("%s: a system container has no user-mode networking: choose a network with --network", is)
 	}

@@ -37,7 +37,7 @@ type worker struct {
 func (w *worker) submit(r *request, inline bool) (kept bool) {
 	r.dev.Inline = inline && !w.owner.Stuck()
 	mark := w.owner.Begin()
-	w.conn.server.submit(&r.dev)
+	w.conn.target().Submit(&r.dev)
 	return w.owner.End(mark)
 }
 

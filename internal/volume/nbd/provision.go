@@ -19,7 +19,7 @@ func (c *conn) provision(r *request) error {
 		}
 		w.Off, w.Len = off, min(end-off, int64(len(zeros)))
 		w.Data = zeros[:w.Len]
-		c.server.submit(&w)
+		c.target().Submit(&w)
 		err := <-done
 		// The next chunk can reuse the buffer of zeros even if the device is still using it
 		// (Retained), because the device only reads the buffer.

@@ -103,12 +103,12 @@ func (s *Server) Intercept(d volume.Device) {
 	}
 }
 
-func (s *Server) submit(r *volume.Request) {
-	if d := s.interceptor.Load(); d != nil {
-		(*d).Submit(r)
-	} else {
-		s.opts.Device.Submit(r)
+// target returns the device that receives the connection's next request.
+func (c *conn) target() volume.Device {
+	if d := c.server.interceptor.Load(); d != nil {
+		return *d
 	}
+	return c.device
 }
 
 // Listen creates a Unix socket that only its owner can connect to. Linux applies the descriptor's
