@@ -8353,6 +8353,10 @@ components:
           items:
             type: string
           type: array
+        standbys:
+          description: Standbys of fault-tolerant machines that run on other servers.
+          format: uint32
+          type: integer
         usage:
           $ref: '#/components/schemas/Usage'
       type: object

@@ -26,6 +26,7 @@ func toOrigin(serverID string) string            { return "origin/" + serverID }
 func toLast(serverID string) string              { return "last/" + serverID }
 func toFailoverTarget(serverID string) string    { return "failover-target/" + serverID }
 func toStandby(serverID string) string           { return "standby/" + serverID }
+func toFormerStandby(serverID string) string     { return "former-standby/" + serverID }
 func toNetwork(id string) string                 { return "network/" + id }
 func toApp(id string) string                     { return "app/" + id }
 func toAffinityGroup(word string) string         { return "app/" + word } // deliberately the same prefix as toApp
@@ -187,6 +188,9 @@ func machineLinks(m *catalogv1.Machine) []string {
 	if id := record.StandbyServer(m); id != "" {
 		links = append(links, toStandby(id))
 	}
+	if id := m.GetAssignment().GetUnprotected().GetServerId(); id != "" {
+		links = append(links, toFormerStandby(id))
+	}
 	return links
 }
 
@@ -319,6 +323,11 @@ func (st *State) MachinesFailingOverTo(serverID string) iter.Seq[*catalogv1.Mach
 // MachinesWithStandbyOn yields the machines that have their standby on a server.
 func (st *State) MachinesWithStandbyOn(serverID string) iter.Seq[*catalogv1.Machine] {
 	return st.Machines.Linked(toStandby(serverID))
+}
+
+// MachinesUnprotectedBy yields the machines whose Unprotected names a server. They may have a new standby.
+func (st *State) MachinesUnprotectedBy(serverID string) iter.Seq[*catalogv1.Machine] {
+	return st.Machines.Linked(toFormerStandby(serverID))
 }
 
 // MachinesFrom yields the machines that are moving off a server and have not yet arrived elsewhere.

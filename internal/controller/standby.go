@@ -47,7 +47,9 @@ func (p *Planner) protect(m *catalogv1.Machine) bool {
 		return false
 	}
 	next := proto.CloneOf(m)
-	record.Unprotect(next, blocker, false, p.now)
+	if record.Unprotect(next, blocker, false, p.now); p.mustLeave(m) {
+		next.Assignment.Unprotected.ServerId = m.GetAssignment().GetServerId()
+	}
 	p.putMachine(m, next, "has no standby: "+blocker, record.UnprotectedEvents(m, next)...)
 	return true
 }

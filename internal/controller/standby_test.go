@@ -4,10 +4,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // protectedFixture has a fault-tolerant machine on a. Servers a and b share a rack, and c is in the same hall.
@@ -40,17 +43,19 @@ func TestStandby(t *testing.T) {
 		"only the same zone": {0, func(f fixture, _ *catalogv1.Machine) {
 			f.Servers.Get("c").Capabilities = []argonv1.Capability{record.CapNetworks}
 		}, outcome{"a", "b", "", named}},
-		"no space for the buffer": {0, func(_ fixture, m *catalogv1.Machine) { m.Spec.MemoryBytes = 17*gib + 600<<20 }, outcome{server: "a"}},
-		"not trackable":           {0, func(_ fixture, m *catalogv1.Machine) { m.Status.Trackable = false }, outcome{server: "a", migration: "c"}},
-		"before the upgrade":      {0, func(f fixture, _ *catalogv1.Machine) { f.Cluster.SchemaVersion-- }, outcome{server: "a"}},
-		"after failures":          {0, func(_ fixture, m *catalogv1.Machine) { fail(m); fail(m) }, outcome{server: "a"}},
-		"steady":                  {valid, func(fixture, *catalogv1.Machine) {}, outcome{"a", "c", "", valid}},
-		"policy changed":          {valid, func(_ fixture, m *catalogv1.Machine) { m.Spec.OnFailure = 0 }, outcome{server: "a"}},
-		"standby lost":            {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("c") }, outcome{server: "a"}},
-		"primary lost":            {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{"c", "c", "", taking}},
-		"guest lost":              {record.StandbyAbandoned, func(fixture, *catalogv1.Machine) {}, outcome{"c", "c", "", taking}},
-		"both lost":               {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a", "c") }, outcome{server: "b"}},
-		"incomplete standby":      {record.StandbySyncing, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{server: "b"}},
+		"no space for the buffer":        {0, func(_ fixture, m *catalogv1.Machine) { m.Spec.MemoryBytes = 17*gib + 600<<20 }, outcome{server: "a"}},
+		"not trackable":                  {0, func(_ fixture, m *catalogv1.Machine) { m.Status.Trackable = false }, outcome{server: "a", migration: "c"}},
+		"before the upgrade":             {0, func(f fixture, _ *catalogv1.Machine) { f.Cluster.SchemaVersion-- }, outcome{server: "a"}},
+		"after failures":                 {0, func(_ fixture, m *catalogv1.Machine) { fail(m); fail(m) }, outcome{server: "a"}},
+		"not where it has just failed":   {valid, func(_ fixture, m *catalogv1.Machine) { fail(m) }, outcome{"a", "b", "", named}},
+		"again where it has just failed": {valid, func(f fixture, m *catalogv1.Machine) { fail(m); f.dead("b") }, outcome{"a", "c", "", named}},
+		"steady":                         {valid, func(fixture, *catalogv1.Machine) {}, outcome{"a", "c", "", valid}},
+		"policy changed":                 {valid, func(_ fixture, m *catalogv1.Machine) { m.Spec.OnFailure = 0 }, outcome{server: "a"}},
+		"standby lost":                   {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("c") }, outcome{server: "a"}},
+		"primary lost":                   {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{"c", "c", "", taking}},
+		"guest lost":                     {record.StandbyAbandoned, func(fixture, *catalogv1.Machine) {}, outcome{"c", "c", "", taking}},
+		"both lost":                      {valid, func(f fixture, _ *catalogv1.Machine) { f.dead("a", "c") }, outcome{server: "b"}},
+		"incomplete standby":             {record.StandbySyncing, func(f fixture, _ *catalogv1.Machine) { f.dead("a") }, outcome{server: "b"}},
 		"standby of an earlier guest": {valid, func(f fixture, m *catalogv1.Machine) {
 			f.dead("a")
 			m.Assignment.Standby.Epoch--
@@ -71,6 +76,27 @@ func TestStandby(t *testing.T) {
 		a, s := m.GetAssignment(), record.StandbyOf(m)
 		if got := (outcome{a.GetServerId(), s.GetServerId(), a.GetMigration().GetToServerId(), s.GetPhase()}); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v (%s)", name, got, tt.want, a.GetUnprotected().GetReason())
+		}
+	}
+}
+
+func TestProtectionGap(t *testing.T) {
+	for want, change := range map[string]func(fixture, *catalogv1.Machine){
+		"":                            func(fixture, *catalogv1.Machine) {},
+		"high availability is paused": func(f fixture, _ *catalogv1.Machine) { f.Cluster.HaPaused = timestamppb.New(noon) },
+		"volume disk is in sync only on the machine's own server": func(f fixture, _ *catalogv1.Machine) {
+			f.volume("disk", 2, "a:in", "b:out")
+		},
+		"its memory can be copied only while it runs": func(_ fixture, m *catalogv1.Machine) {
+			m.Assignment.Standby.Phase, m.Status.State = record.StandbyNamed, argonv1.MachineState_MACHINE_STATE_PAUSED
+		},
+	} {
+		f, m := protectedFixture()
+		m.Spec.VolumeIds = []string{f.volume("disk", 2, "a:in", "b:in").GetMeta().GetId()}
+		m.Assignment.Standby = &catalogv1.Standby{ServerId: "c", Epoch: m.GetAssignment().GetEpoch(), Phase: record.StandbyValid}
+		change(f, m)
+		if got := workload.ProtectionGap(f.State, m); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

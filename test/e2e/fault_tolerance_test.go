@@ -5,6 +5,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -20,7 +22,7 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-var continueFaults = flag.Int("continue-faults", 9, "number of faults in TestFaultToleranceOnDebian")
+var continueFaults = flag.Int("continue-faults", 40, "number of faults in TestFaultToleranceOnDebian")
 
 const protectedIP = "10.91.0.50"
 
@@ -42,13 +44,26 @@ func upProtected(t *testing.T, o devcluster.Options) *protectedCluster {
 	c.Argon(s, "floating-ip", "create", "site", "--network", "office", "--ip", protectedIP, "--to", machine)
 	c.connect()
 	c.Argon(s, "machine", "set", machine, "--on-failure", "continue")
+	c.Argon(s, "wait", "machine", machine)
+	c.checkProtected("the wait")
 	c.settle("enabling")
+	if moves := c.Events(s, "machine-migrated", time.Time{}); len(moves) != 1 {
+		t.Errorf("enabling the policy has taken %d migrations, want 1", len(moves))
+	}
 	return c
+}
+
+// checkProtected does not wait.
+func (c *protectedCluster) checkProtected(after string) {
+	c.T.Helper()
+	if m, err := c.Machine(c.S(1), machine); !m.GetStatus().GetProtection().GetProtected() {
+		c.T.Errorf("after %s: protection %v, error %v", after, m.GetStatus().GetProtection(), err)
+	}
 }
 
 func (c *protectedCluster) connect() {
 	c.Eventually("the guest has booted", func() bool { return c.Get("http://"+protectedIP+"/") != "" })
-	c.tally = c.StartTally(protectedIP)
+	c.tally = c.StartTally(net.JoinHostPort(protectedIP, counter.TallyPort))
 	c.tally.WaitForProgress()
 }
 
@@ -85,6 +100,53 @@ var (
 	}}
 )
 
+// checkpointStep stalls the checkpoints at one of their steps, until release is called.
+type checkpointStep struct {
+	name  string
+	stall func(ctx context.Context, primary, standby *devcluster.Server) (release func() error, err error)
+}
+
+var checkpointSteps = []checkpointStep{
+	{"at a random moment", func(context.Context, *devcluster.Server, *devcluster.Server) (func() error, error) {
+		return func() error { return nil }, nil
+	}},
+	{"while QEMU is asked for its state", func(ctx context.Context, primary, _ *devcluster.Server) (func() error, error) {
+		return primary.Resume, primary.Pause(ctx, devcluster.Guests)
+	}},
+	{"before the changes arrive", func(ctx context.Context, primary, standby *devcluster.Server) (func() error, error) {
+		return func() error { return primary.Unmute(ctx, standby) }, primary.Mute(ctx, standby)
+	}},
+	{"after a part of the changes", func(ctx context.Context, primary, _ *devcluster.Server) (func() error, error) {
+		qdisc := func(args string) error {
+			return exec.CommandContext(ctx, "tc", strings.Fields("-n "+primary.Namespace()+" qdisc "+args)...).Run()
+		}
+		return func() error { return qdisc("del dev eth0 root") }, qdisc("add dev eth0 root tbf rate 1mbit burst 70k latency 1s")
+	}},
+	{"before the acknowledgement arrives", func(ctx context.Context, primary, standby *devcluster.Server) (func() error, error) {
+		return func() error { return standby.Unmute(ctx, primary) }, standby.Mute(ctx, primary)
+	}},
+}
+
+// at returns a fault that strikes while the checkpoints are stalled at a step.
+func (f serverFault) at(step checkpointStep) serverFault {
+	const severalCheckpoints = 200 * time.Millisecond
+	inject := func(ctx context.Context, c *harness.Cluster, victim *devcluster.Server) (func(context.Context) error, error) {
+		primary, standby := c.Protected(victim, machine)
+		release, err := step.stall(ctx, c.ByName(primary), c.ByName(standby))
+		if err != nil {
+			return nil, err
+		}
+		time.Sleep(severalCheckpoints)
+		repair, err := f.inject(ctx, c, victim)
+		if victim.Name == standby {
+			return repair, errors.Join(err, release())
+		}
+		// An earlier release could wake up a primary that is meant to hang.
+		return func(ctx context.Context) error { return errors.Join(release(), repair(ctx)) }, err
+	}
+	return serverFault{f.name + " " + step.name, inject}
+}
+
 // survive injects a fault into the machine's primary or standby. It repairs the server once the machine is protected without it.
 func survive(c *harness.Cluster, f serverFault, ofPrimary bool, settled func(after string, not ...string)) {
 	c.T.Helper()
@@ -97,7 +159,7 @@ func survive(c *harness.Cluster, f serverFault, ofPrimary bool, settled func(aft
 	victim := c.ByName(name)
 	repair, err := f.inject(c.T.Context(), c, victim)
 	must(c.T, err)
-	settled(fmt.Sprintf("a %s of the %s", f.name, role), name)
+	settled(fmt.Sprintf("the %s's %s", role, f.name), name)
 	must(c.T, repair(c.T.Context()))
 	waitServerReady(c, victim)
 	c.Alive(c.Other(name), victim)
@@ -138,6 +200,7 @@ func TestFaultToleranceLifecycle(t *testing.T) {
 	}
 	drain := func(s *devcluster.Server) {
 		run("server drain --yes " + s.Name)
+		c.checkProtected("the drain of " + s.Name)
 		c.Protected(c.S(1), machine, s.Name)
 		run("server activate " + s.Name)
 	}
@@ -153,6 +216,10 @@ func TestFaultToleranceLifecycle(t *testing.T) {
 		run("machine set " + machine + " --attach extra")
 	})
 	again("a larger disk", func(_, _ *devcluster.Server) { run("volume resize extra 32MiB") })
+	again("a CD that needs a restart", func(_, _ *devcluster.Server) {
+		run("image import iso /usr/lib/memtest86+/memtest86+x64.iso")
+		run("machine cd insert " + machine + " iso")
+	})
 	again("a change of the policy", func(_, _ *devcluster.Server) {
 		run("machine set " + machine + " --on-failure restart")
 		c.tally.WaitForProgress()
@@ -202,7 +269,7 @@ func TestFaultToleranceLifecycle(t *testing.T) {
 }
 
 // TestFaultToleranceOnDebian keeps one session with PostgreSQL through faults of both servers. The session has a counter in
-// memory, and commits each of its values.
+// memory, and commits each of its values. Forty faults cover each combination of a fault, a server and a step.
 func TestFaultToleranceOnDebian(t *testing.T) {
 	harness.NeedRoot(t)
 	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, Disk: 8 << 30})
@@ -215,7 +282,8 @@ func TestFaultToleranceOnDebian(t *testing.T) {
 	c.Argon(s, "machine", "set", machine, "--on-failure", "continue")
 	faults := []serverFault{killFault, powerFault, partitionFault, hangFault}
 	for n := range *continueFaults {
-		survive(c, faults[n%len(faults)], n/len(faults)%2 == 0, func(after string, not ...string) {
+		ofPrimary, step := n/len(faults)%2 == 0, checkpointSteps[n%len(checkpointSteps)]
+		survive(c, faults[n%len(faults)].at(step), ofPrimary, func(after string, not ...string) {
 			db.waitForProgress()
 			c.Protected(c.Other(not...), machine, not...)
 			db.waitForProgress()

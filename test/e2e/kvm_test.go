@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -13,6 +14,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -61,9 +63,9 @@ func (k *kvmCluster) home() (home, other *harness.EmulatedHost) {
 	return home, other
 }
 
-func (k *kvmCluster) createGuest() *harness.Watcher {
+func (k *kvmCluster) createGuest(flags ...string) *harness.Watcher {
 	k.argon("image", "import", "guest", harness.TinyImage(k.T))
-	k.argon("machine", "create", "web", "--image", "guest", "--memory", "160MiB", "--publish", "8080:80")
+	k.argon(append(strings.Fields("machine create web --image guest --memory 160MiB --publish 8080:80"), flags...)...)
 	w := k.Watch(8080, k.S(1))
 	awaitBoot(k.Cluster, w, 1)
 	return w
@@ -139,6 +141,24 @@ func TestKVMFaults(t *testing.T) {
 	other.Run("date -s '+10 minutes'")
 	skewed := regexp.MustCompile(`clocks of servers .* differ by (9m5|10m)`)
 	k.Eventually("the status warns of clock skew", func() bool { return skewed.MatchString(k.Argon(k.S(1), "status")) })
+}
+
+// TestKVMFaultTolerance cuts the power of a protected guest's server. KVM writes to the memory through page tables of its own,
+// and keeps state in the kernel.
+func TestKVMFaultTolerance(t *testing.T) {
+	k := newKVMCluster(t)
+	k.argon("network", "create", "inside")
+	w := k.createGuest("--network", "inside", "--publish", "8009:"+counter.TallyPort)
+	tally := k.StartTally(net.JoinHostPort(k.S(1).Address, "8009"))
+	k.argon("machine", "set", "web", "--on-failure", "continue")
+	k.Protected(k.S(1), "web")
+	tally.WaitForProgress()
+	home, _ := k.home()
+	home.PowerOff()
+	k.Running(k.S(1), "web", home.Name)
+	tally.WaitForProgress()
+	awaitBoot(k.Cluster, w, 1)
+	k.home()
 }
 
 // exhaustMemory fills a server's memory until the kernel kills QEMU. The daemon must outrank its guests.

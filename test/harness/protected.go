@@ -27,13 +27,13 @@ type Tally struct {
 	waits []time.Duration
 }
 
-// StartTally asks the tiny guest over one connection to ip until Close or the end of the test.
-func (c *Cluster) StartTally(ip string) *Tally {
+// StartTally asks the tiny guest over one connection to address, which is HOST:PORT, until Close or the end of the test.
+func (c *Cluster) StartTally(address string) *Tally {
 	c.T.Helper()
 	t := &Tally{c: c}
-	c.Eventually(ip+" accepts the tally's connection", func() bool {
+	c.Eventually(address+" accepts the tally's connection", func() bool {
 		var err error
-		t.conn, err = c.DialContext(c.T.Context(), "tcp", net.JoinHostPort(ip, counter.TallyPort))
+		t.conn, err = c.DialContext(c.T.Context(), "tcp", address)
 		return err == nil
 	})
 	t.asking.Go(func() {

@@ -79,7 +79,7 @@ var Long = []string{
 	// These tests drive a browser for several minutes.
 	"TestWebScenario", "TestWebActions", "TestWebScale", "TestWebCompose", "TestWebBackups", "TestWebRecovery", "TestWebStorage",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.
-	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn",
+	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn", "TestKVMFaultTolerance",
 	"TestEncryptionAtRest", "TestEncryptedOSD", "TestEncryptedStore",
 	// This test boots a distribution kernel several times.
 	"TestBurnIn",
@@ -91,8 +91,9 @@ var Long = []string{
 	"TestOutages", "TestShareFailover", "TestStopDuringSlowMigration", "TestStallingVoters",
 }
 
-// Debian13 lists the tests in Long that `make qualify` repeats on Debian 13, with its NFS-Ganesha and Ceph.
+// Debian13 lists the tests in Long that `make qualify` repeats on Debian 13, with its NFS-Ganesha, Ceph and QEMU.
 var Debian13 = []string{
 	"TestFullShare", "TestShareSuites", "TestShareFailover",
 	"TestCephVolumes", "TestStore", "TestCephShare", "TestCephShareFailover",
+	"TestFaultToleranceLifecycle", "TestFaultToleranceOnDebian",
 }

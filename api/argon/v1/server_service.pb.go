@@ -1204,7 +1204,9 @@ type ServerView struct {
 	Machines uint32                 `protobuf:"varint,3,opt,name=machines,proto3" json:"machines,omitempty"`
 	// App instances, which are not counted as machines.
 	Instances uint32 `protobuf:"varint,20,opt,name=instances,proto3" json:"instances,omitempty"`
-	Replicas  uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// Standbys of fault-tolerant machines that run on other servers.
+	Standbys uint32 `protobuf:"varint,22,opt,name=standbys,proto3" json:"standbys,omitempty"`
+	Replicas uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The CPUs, memory and disk space allocated on the server.
 	Allocated *Resources `protobuf:"bytes,5,opt,name=allocated,proto3" json:"allocated,omitempty"`
 	// During a drain, the objects that are still on the server, one line each. Each line also says
@@ -1279,6 +1281,13 @@ func (x *ServerView) GetMachines() uint32 {
 func (x *ServerView) GetInstances() uint32 {
 	if x != nil {
 		return x.Instances
+	}
+	return 0
+}
+
+func (x *ServerView) GetStandbys() uint32 {
+	if x != nil {
+		return x.Standbys
 	}
 	return 0
 }
@@ -2639,13 +2648,14 @@ const file_argon_v1_server_service_proto_rawDesc = "" +
 	"\x10DiagnoseResponse\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xca\x03\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xe6\x03\n" +
 	"\n" +
 	"ServerView\x12(\n" +
 	"\x06server\x18\x01 \x01(\v2\x10.argon.v1.ServerR\x06server\x12\x14\n" +
 	"\x05alive\x18\x02 \x01(\bR\x05alive\x12\x1a\n" +
 	"\bmachines\x18\x03 \x01(\rR\bmachines\x12\x1c\n" +
 	"\tinstances\x18\x14 \x01(\rR\tinstances\x12\x1a\n" +
+	"\bstandbys\x18\x16 \x01(\rR\bstandbys\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x121\n" +
 	"\tallocated\x18\x05 \x01(\v2\x13.argon.v1.ResourcesR\tallocated\x12\x1a\n" +
 	"\bdraining\x18\x06 \x03(\tR\bdraining\x12#\n" +

@@ -69,6 +69,9 @@ func (hp *hotplug) changeGuest(ctx context.Context, m *catalogv1.Machine, g *gue
 		if err != nil {
 			g.hardware.detail = strings.ReplaceAll(err.Error(), "\n", "; ")
 		}
+		if g.hardware.unsupported = (record.Change{}); errors.Is(err, hypervisor.ErrUnsupported) {
+			g.hardware.unsupported = record.PendingChange(m)
+		}
 		if g.hardware.recheck {
 			g.hardware.after = hp.Now().Add(hotplugRetryTicks * hp.Tick)
 		}

@@ -123,6 +123,8 @@ type hardwareSeen struct {
 	recheck bool
 	after   time.Time
 	detail  string
+	// unsupported is the last change, if the guest cannot take it without a restart.
+	unsupported record.Change
 	// sizes holds the disk sizes last announced to the guest, or nil if they are unknown.
 	sizes []uint64
 	// reported holds the result of the last attempt to announce each disk's size.
@@ -356,6 +358,9 @@ func needsDeviceChange(m *catalogv1.Machine, g guestSeen, disks disksSeen) bool 
 		return false
 	}
 	c := record.PendingChange(m)
+	if record.StandbyOf(m) != nil && !c.None() && devicesAreFinal(m, g) {
+		return false // Each attempt would cost the standby.
+	}
 	return g.hardware.recheck || disks.pluggable || c.Resize || len(c.Detach)+len(c.AddNICs)+len(c.RemoveNICs) > 0
 }
 

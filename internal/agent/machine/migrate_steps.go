@@ -173,9 +173,7 @@ func (mg *migrations) handOver(ctx context.Context, m *catalogv1.Machine, report
 				return reconcile.ErrStale
 			}
 			report.Ended = timestamppb.New(mg.Now())
-			now.Assignment.ServerId, now.Assignment.Epoch, now.Assignment.Unfenced = mig.GetToServerId(), mig.GetEpoch(), false
-			now.Assignment.Migration, now.Assignment.LastMigration = nil, report
-			now.Status.ServerId, now.Status.Epoch = now.GetAssignment().GetServerId(), now.GetAssignment().GetEpoch()
+			record.HandOver(now, report)
 			return nil
 		})
 		cancel()

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"reflect"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -70,9 +71,9 @@ func nextForProtection(m *catalogv1.Machine, serverID string, seen protectionSee
 		return removeFailedStandby, seen.failure
 	case !seen.begun && phase != record.StandbyNamed:
 		return removeStandby, "the daemon of its server has restarted"
-	case seen.begun && (seen.next == grow || seen.next == change):
+	case seen.begun && (seen.next == grow || seen.next == change || !devicesAreFinal(m, *g)):
 		return removeStandby, "its devices are changing"
-	case !seen.begun && allowed && seen.disksReady && seen.next == noMachineStep && isSteady(*g):
+	case !seen.begun && allowed && seen.disksReady && seen.next == noMachineStep && isSteady(*g) && devicesAreFinal(m, *g):
 		return stream, ""
 	case seen.protected && (phase == record.StandbySyncing || latencyIsOutdated(standby, seen)):
 		return validate, ""
@@ -82,6 +83,12 @@ func nextForProtection(m *catalogv1.Machine, serverID string, seen protectionSee
 
 func isSteady(g guestSeen) bool {
 	return g.adopted && g.phase.is == steady && g.status.State == hypervisor.Running
+}
+
+// devicesAreFinal reports whether a guest keeps its devices until its next start, unless the machine's spec changes.
+func devicesAreFinal(m *catalogv1.Machine, g guestSeen) bool {
+	c := record.PendingChange(m)
+	return !g.hardware.unplugPending && (c.None() || reflect.DeepEqual(c, g.hardware.unsupported))
 }
 
 // latencyIsOutdated limits the writes that keep the recorded latency roughly right.

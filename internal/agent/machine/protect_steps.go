@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/chans"
+	"github.com/argon-cluster/argon/internal/host/splice"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance"
 	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance/commit"
@@ -224,6 +225,7 @@ func (pr *protector) stream(ctx context.Context, m *catalogv1.Machine, local *pr
 	if o.Conn, err = pr.transport.Open(ctx, record.StandbyServer(m), hypervisor.StandbyPrefix+local.standbyID); err != nil {
 		return fmt.Errorf("connect to the standby: %w", err)
 	}
+	defer splice.Reset(o.Conn)
 	if o.Disks, err = pr.devices(m); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func (rc *Reconciler) AcceptStandby(ctx context.Context, from, id string) (func(
 	h := record.EffectiveHardware(m)
 	copied, err := faulttolerance.NewStandby(commit.Limits{
 		MemoryBytes: int64(h.GetMemoryBytes()), DeviceBytes: hypervisor.MaxDeviceBytes, Disks: len(h.GetDisks()),
-		BufferBytes: int64(hardware.StandbyBufferBytes(record.AsStarted(m).GetSpec())),
+		BufferBytes: int64(hardware.StandbyBufferBytes(h.GetCpus(), h.GetMemoryBytes())),
 	})
 	if err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (pr *protector) takeOver(ctx context.Context, m *catalogv1.Machine) error {
 	}
 	// The volumes are attached, so no former guest runs, and the supervisor has started this guest under the server's lease.
 	status := hypervisor.Status{State: hypervisor.Running}
-	if err := g.resume(ctx, guestPause{}); err != nil {
+	if err := g.resume(ctx, guestPause{}); err != nil { // Even a paused machine must run once; see staysPaused.
 		status = hypervisor.Status{State: hypervisor.Paused, Reason: hypervisor.ByRequest} // A later pass resumes it.
 	}
 	took := pr.Now().Sub(began).Round(time.Millisecond)

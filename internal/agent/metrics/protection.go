@@ -6,6 +6,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // Protection is a collector that exports the state of the fault-tolerant machines on this server.
@@ -21,7 +22,7 @@ func protectionDesc(name, help string) *prometheus.Desc {
 }
 
 var (
-	protectedSince = protectionDesc("protected_since_seconds", "Unix time since which the machine has a valid standby, or 0.")
+	protectedSince = protectionDesc("protected_since_seconds", "Unix time since which the machine has its standby, or 0 if it is not protected.")
 	addedLatency   = protectionDesc("added_latency_seconds", "Mean time for which the machine's packets are held.")
 	standbyUpdates = protectionDesc("standby_checkpoints_total", "Checkpoints taken for the present standby.")
 	standbyBytes   = protectionDesc("standby_sent_bytes_total", "Bytes sent to the present standby.")
@@ -33,14 +34,14 @@ func (Protection) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (p Protection) Collect(out chan<- prometheus.Metric) {
-	streams := p.Read()
-	for m := range p.State().MachinesOn(p.ServerID) {
+	streams, st := p.Read(), p.State()
+	for m := range st.MachinesOn(p.ServerID) {
 		if !record.FaultTolerant(m.GetSpec()) || m.GetAssignment().GetServerId() != p.ServerID {
 			continue
 		}
 		labels, since := []string{projectLabel(m), m.GetMeta().GetName()}, int64(0)
-		if s := record.StandbyOf(m); s.GetPhase() == record.StandbyValid {
-			since = s.GetSince().GetSeconds()
+		if workload.ProtectionGap(st, m) == "" {
+			since = record.StandbyOf(m).GetSince().GetSeconds()
 		}
 		out <- gauge(protectedSince, since, labels...)
 		if stats, ok := streams[m.GetMeta().GetId()]; ok {

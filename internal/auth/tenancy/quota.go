@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
@@ -97,10 +98,12 @@ func (u *Usage) addStorage(size, n uint64) {
 func (u *Usage) addMachine(st *catalog.State, m *catalogv1.Machine) {
 	// A running machine keeps its hardware until it restarts, even if its specification has shrunk.
 	spec, active := m.GetSpec(), m.GetAssignment().GetActiveHardware()
-	u.CPUs += uint64(max(spec.GetCpus(), active.GetCpus()))
-	u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	cpus, memory := max(spec.GetCpus(), active.GetCpus()), max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+	u.CPUs += uint64(cpus)
+	u.MemoryBytes += memory
 	if record.FaultTolerant(spec) { // The standby needs as much again.
-		u.MemoryBytes += max(spec.GetMemoryBytes(), active.GetMemoryBytes())
+		u.CPUs += uint64(cpus)
+		u.MemoryBytes += memory + hardware.StandbyBufferBytes(cpus, memory) + 2*hardware.StreamBytes
 	}
 	u.IPs += bridgedNICs(st, spec)
 	u.reserveCheckpoints(st, m)

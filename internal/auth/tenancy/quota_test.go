@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
@@ -124,5 +125,17 @@ func TestUsageCoversTheVolumeOfADrainedServer(t *testing.T) {
 		if got := UsageOf(st).StorageBytes; got != 30 {
 			t.Errorf("drained = %v: got %d bytes, want 30", drain != nil, got)
 		}
+	}
+}
+
+func TestUsageCoversAStandby(t *testing.T) {
+	st := catalog.NewState()
+	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M", Name: "m"}, Spec: &argonv1.MachineSpec{
+		Cpus: 2, MemoryBytes: 16 << 20, OnFailure: argonv1.FailoverPolicy_FAILOVER_POLICY_CONTINUE,
+	}}
+	st.Machines.Put("M", m)
+	primary, standby := placement.NeedOf(m), placement.StandbyNeed(m)
+	if got := UsageOf(st); got.CPUs != 4 || got.MemoryBytes != primary.MemoryBytes+standby.MemoryBytes {
+		t.Errorf("got %+v, but the servers reserve %+v and %+v", got, primary, standby)
 	}
 }

@@ -64,8 +64,10 @@ func Unprotect(m *catalogv1.Machine, reason string, failed bool, now time.Time) 
 	if failed {
 		failures++
 	}
+	m.Assignment.Unprotected = &catalogv1.Unprotected{
+		Reason: fieldlimit.Truncate(reason), Since: timestamppb.New(now), Failures: failures, ServerId: StandbyServer(m),
+	}
 	m.Assignment.Standby = nil
-	m.Assignment.Unprotected = &catalogv1.Unprotected{Reason: fieldlimit.Truncate(reason), Since: timestamppb.New(now), Failures: failures}
 }
 
 // UnprotectedEvents returns an event if a change has removed the valid standby of a machine that is meant to keep it.

@@ -360,7 +360,7 @@ var Details = []output.Column[*argonv1.App]{
 	{Name: "labels", Value: func(v *argonv1.App) output.Cell {
 		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
 	}},
-	{Name: "protected", Value: func(v *argonv1.App) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+	{Name: "deletion protection", Value: func(v *argonv1.App) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 	{Name: "changed", Value: func(v *argonv1.App) output.Cell {
 		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
 	}},

@@ -98,7 +98,12 @@ func Columns(sess *session.Session) []output.Column[*argonv1.Machine] {
 		{Name: "since", Value: func(v view) output.Cell {
 			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
 		}},
-		{Name: "reason", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetReason()) }},
+		{Name: "reason", Value: func(v view) output.Cell {
+			if gap := v.GetStatus().GetProtection().GetReason(); gap != "" && v.GetStatus().GetReason() == "" {
+				return output.Cell{Text: "not protected: " + gap, Color: output.Yellow}
+			}
+			return output.Plain(v.GetStatus().GetReason())
+		}},
 	}
 }
 
@@ -140,7 +145,7 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "labels", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
 	}},
-	{Name: "protected", Value: func(v *argonv1.Machine) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+	{Name: "deletion protection", Value: func(v *argonv1.Machine) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 	{Name: "shares", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Plain(workload.FormatShares(v.GetSpec().GetShares()))
 	}},

@@ -92,6 +92,10 @@ func drainEffects(v *argonv1.ServerView) (lines []string) {
 		lines = append(lines, fmt.Sprintf("%s on server %s will be stopped, and restarted elsewhere if possible",
 			english.Plural(n, "app instance", ""), name))
 	}
+	if n := int(v.GetStandbys()); n > 0 {
+		lines = append(lines, fmt.Sprintf("%s with a standby on server %s will be unprotected until another server has one",
+			english.Plural(n, "fault-tolerant machine", ""), name))
+	}
 	return lines
 }
 

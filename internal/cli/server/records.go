@@ -169,6 +169,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 	{Name: "failed disk", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Cell{Text: badDisk(v.GetServer()), Color: output.Red}
 	}},
+	{Name: "standbys", Value: func(v *argonv1.ServerView) output.Cell { return output.Number(v.GetStandbys()) }},
 	{Name: "volumes", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(volumesOn(v.GetUsage())) }},
 	{Name: "images", Value: func(v *argonv1.ServerView) output.Cell {
 		if v.GetUsage() == nil {

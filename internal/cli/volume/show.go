@@ -155,7 +155,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 			}
 			return scrubState(sess, v.GetStatus().GetScrub())
 		}},
-		{Name: "protected", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
+		{Name: "deletion protection", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
 		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetAdvice()) }},
 		output.Text("id", func(v view) string { return v.GetMeta().GetId() }),
 	}

@@ -108,9 +108,7 @@ func (c checker) migration(was, is, next *catalogv1.Machine) error {
 			next.Assignment.Migration, next.Assignment.LastMigration = nil, report
 		}
 	case c.runs(was) && order.GetPhase() == copying && !order.GetCancel():
-		next.Assignment.Migration, next.Assignment.LastMigration = nil, report
-		next.Assignment.ServerId, next.Assignment.Epoch, next.Assignment.Unfenced = order.GetToServerId(), order.GetEpoch(), false
-		next.Status.ServerId, next.Status.Epoch = order.GetToServerId(), order.GetEpoch()
+		record.HandOver(next, report)
 	}
 	return errors.Join(checkReport(report, maxPart), checkReport(requested.GetMigration(), maxPart))
 }
@@ -119,8 +117,9 @@ func (c checker) migration(was, is, next *catalogv1.Machine) error {
 func standby(was, is, next *catalogv1.Machine) {
 	switch old, requested := record.StandbyOf(was), record.StandbyOf(is); {
 	case old == nil:
-	case requested == nil:
+	case requested == nil && is.GetAssignment().GetUnprotected().GetServerId() == record.StandbyServer(was):
 		next.Assignment.Standby, next.Assignment.Unprotected = nil, is.GetAssignment().GetUnprotected()
+	case requested == nil:
 	case old.GetPhase() <= requested.GetPhase() && requested.GetPhase() <= record.StandbyAbandoned:
 		s := next.GetAssignment().GetStandby()
 		s.Phase, s.Since, s.Latency = requested.GetPhase(), requested.GetSince(), requested.GetLatency()
@@ -175,6 +174,9 @@ func (c checker) hardware(was, is, next *catalogv1.Machine) error {
 	h := is.GetAssignment().GetActiveHardware()
 	if h == nil {
 		return nil
+	}
+	if record.StandbyServer(was) != "" && h.GetMemoryBytes() != record.EffectiveHardware(was).GetMemoryBytes() {
+		return denied("change the memory size for which a standby is reserved")
 	}
 	allowed, known := disksOf(was), []*argonv1.Hardware{record.HardwareOf(was), was.GetAssignment().GetActiveHardware()}
 	if cp := c.st.Checkpoints.Get(was.GetRun().GetResume().GetCheckpointId()); cp != nil {

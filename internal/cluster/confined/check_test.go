@@ -415,13 +415,20 @@ func TestMachineVersionMustBePortable(t *testing.T) {
 }
 
 func TestPrimaryOnlyAdvancesItsStandby(t *testing.T) {
+	remove := func(serverID string) func(*catalogv1.Assignment) {
+		return func(a *catalogv1.Assignment) {
+			a.Standby, a.Unprotected = nil, &catalogv1.Unprotected{ServerId: serverID}
+		}
+	}
 	for name, tt := range map[string]struct {
 		machine string
 		change  func(*catalogv1.Assignment)
 		allowed bool
 	}{
 		"validate":             {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyValid }, true},
-		"remove":               {"m-me", func(a *catalogv1.Assignment) { a.Standby = nil }, true},
+		"remove":               {"m-me", remove("other"), true},
+		"blame another server": {"m-me", remove("third"), false},
+		"shrink the standby":   {"m-me", func(a *catalogv1.Assignment) { a.ActiveHardware = &argonv1.Hardware{MemoryBytes: 1} }, false},
 		"go back":              {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyNamed }, false},
 		"take over":            {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyTakingOver }, false},
 		"choose a server":      {"m-me", func(a *catalogv1.Assignment) { a.Standby.ServerId = "third" }, false},

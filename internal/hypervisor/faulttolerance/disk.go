@@ -64,17 +64,30 @@ func (d *disk) execute(r *volume.Request) error {
 
 // logUndo sends the data that a request replaces. If that is unreadable, the guest must continue without a standby.
 func (d *disk) logUndo(r *volume.Request) {
-	for off := r.Off; off < r.Off+r.Len && d.session.Err() == nil; off += commit.MaxLen {
-		size := min(r.Off+r.Len-off, commit.MaxLen)
-		read := &volume.Request{Op: volume.OpRead, Off: off, Len: size, Data: make([]byte, size)}
-		if err := do(d.Device, read); err != nil {
-			d.session.stream.fail(fmt.Errorf("read the data that a write replaces: %w", err))
+	for off := r.Off; off < r.Off+r.Len; off += commit.MaxLen {
+		select {
+		case d.session.undoReads <- struct{}{}:
+		case <-d.session.Failed():
 			return
 		}
-		for m := range split(commit.Message{Kind: commit.Undo, Disk: d.index, Off: off}, read.Data, nil) {
-			d.session.log(m)
+		if err := d.logPart(off, min(r.Off+r.Len-off, commit.MaxLen)); err != nil {
+			d.session.stream.fail(fmt.Errorf("read the data that a write replaces: %w", err))
+		}
+		if <-d.session.undoReads; d.session.Err() != nil {
+			return
 		}
 	}
+}
+
+func (d *disk) logPart(off, size int64) error {
+	read := &volume.Request{Op: volume.OpRead, Off: off, Len: size, Data: make([]byte, size)}
+	if err := do(d.Device, read); err != nil {
+		return err
+	}
+	for m := range split(commit.Message{Kind: commit.Undo, Disk: d.index, Off: off}, read.Data, nil) {
+		d.session.log(m)
+	}
+	return nil
 }
 
 func (d *disk) postpone(r *volume.Request) {

@@ -21,8 +21,10 @@ const (
 	targetBytes              = 32 << 20
 	// syncBytes is how much more of the memory each checkpoint covers, until the standby has all of it.
 	syncBytes = 16 << 20
-	// latencyWeight is the number of checkpoints over which Stats.Latency is smoothed.
-	latencyWeight = 64
+	// latencyWindow is the time over which Stats.Latency is smoothed.
+	latencyWindow = 2 * time.Second
+	// maxUndoReads limits the buffers for the undo log. A request to write zeros brings no buffer that would bound them.
+	maxUndoReads = 16
 )
 
 // Packets holds the packets that a guest sends.
@@ -38,7 +40,7 @@ type Options struct {
 	Guest   hypervisor.Tracker
 	Packets Packets
 	Disks   []volume.Device
-	// Timeout is how long the standby may be silent.
+	// Timeout is how long the standby may be silent, and how far it may fall behind a link of the minimum speed.
 	Timeout time.Duration
 }
 
@@ -53,7 +55,9 @@ type Session struct {
 	cancel context.CancelFunc
 	// urgent requests a checkpoint ahead of time.
 	urgent chan struct{}
-	tasks  sync.WaitGroup
+	// undoReads holds one element for each buffer that is in use for the undo log.
+	undoReads chan struct{}
+	tasks     sync.WaitGroup
 
 	mu    sync.Mutex
 	stats Stats
@@ -71,7 +75,8 @@ type Stats struct {
 // NewSession returns a Session that has not started. The caller must route the guest's requests through Disk, and then call Run.
 // The guest's held writes fail once ctx is done.
 func NewSession(ctx context.Context, o Options) *Session {
-	s := &Session{guest: o.Guest, packets: o.Packets, stream: newStream(o.Conn, o.Timeout), urgent: make(chan struct{}, 1)}
+	s := &Session{guest: o.Guest, packets: o.Packets, stream: newStream(o.Conn, o.Timeout)}
+	s.urgent, s.undoReads = make(chan struct{}, 1), make(chan struct{}, maxUndoReads)
 	s.closed, s.cancel = context.WithCancel(ctx)
 	for i, d := range o.Disks {
 		s.disks = append(s.disks, &disk{Device: d, session: s, index: uint8(i)})
@@ -237,7 +242,9 @@ func (s *Session) releaseLater(meanSend time.Time) permit {
 		}
 		release()
 		s.count(func(t *Stats) {
-			t.Latency += (time.Since(meanSend) - t.Latency) / time.Duration(min(t.Checkpoints+1, latencyWeight))
+			delay := time.Since(meanSend)
+			weight := min(time.Duration(t.Checkpoints+1), max(1, latencyWindow/max(delay, 1)))
+			t.Latency += (delay - t.Latency) / weight
 		})
 		for _, d := range s.disks {
 			d.commitTrims()

@@ -3,6 +3,7 @@ package faulttolerance
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -197,6 +198,63 @@ func TestSilentStandbyEndsTheStream(t *testing.T) {
 		go s.Run()
 		if _, _ = io.Copy(io.Discard, far); s.Err() == nil || s.Stats().Checkpoints > 1 {
 			t.Errorf("error %v after %d checkpoints", s.Err(), s.Stats().Checkpoints)
+		}
+	})
+}
+
+// TestSlowStandby has a standby take a given time for each message, which is always less than the timeout.
+func TestSlowStandby(t *testing.T) {
+	for perMessage, kept := range map[time.Duration]bool{time.Millisecond: true, 900 * time.Millisecond: false} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			g := &fakeGuest{running: make(chan struct{}, 1), memory: make([]byte, testMemory)}
+			s := NewSession(t.Context(), Options{Conn: near, Guest: g, Packets: g, Timeout: time.Second})
+			go s.Run()
+			received := make(chan struct{}, 1<<10)
+			go func() {
+				defer close(received)
+				for _, err := readMessage(far); err == nil; _, err = readMessage(far) {
+					received <- struct{}{}
+				}
+			}()
+			count, began := uint64(0), time.Now()
+			for range received {
+				time.Sleep(perMessage)
+				if count++; binary.Write(far, binary.BigEndian, count) != nil || time.Since(began) > time.Minute {
+					break
+				}
+			}
+			if (s.Err() == nil) != kept {
+				t.Errorf("%v per message: error %v after %v", perMessage, s.Err(), time.Since(began))
+			}
+		})
+	}
+}
+
+// stalledDisk counts requests, and fails them once release is closed.
+type stalledDisk struct {
+	volume.Device
+	requests atomic.Int64
+	release  chan struct{}
+}
+
+func (d *stalledDisk) Submit(r *volume.Request) {
+	d.requests.Add(1)
+	<-d.release
+	r.Done(volume.ErrClosed)
+}
+
+func TestUndoBuffersAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, _ := net.Pipe()
+		d := &stalledDisk{release: make(chan struct{})}
+		defer close(d.release)
+		s := NewSession(t.Context(), Options{Conn: near, Disks: []volume.Device{d}})
+		for range 10 * maxUndoReads {
+			s.Disk(0).Submit(&volume.Request{Op: volume.OpZero, Len: commit.MaxLen, Done: func(error) {}})
+		}
+		if synctest.Wait(); d.requests.Load() != maxUndoReads {
+			t.Errorf("%d reads are in flight, want %d", d.requests.Load(), maxUndoReads)
 		}
 	})
 }

@@ -13,8 +13,13 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance/commit"
 )
 
-// maxQueuedBytes limits the messages that wait for the connection. A sender blocks beyond it, which throttles the guest.
-const maxQueuedBytes = 32 << 20
+const (
+	// maxQueuedBytes limits the messages that wait for the connection. A sender blocks beyond it, which throttles the guest.
+	maxQueuedBytes = 32 << 20
+	// A standby must keep up with a link of minRate bytes per second and a round trip of maxRoundTrip. Without that rule, a hostile
+	// one could stall the guest for ever, by acknowledging one message at a time.
+	minRate, maxRoundTrip = 1 << 20, 200 * time.Millisecond
+)
 
 // permit is closed when an effect of the guest may happen.
 type permit chan struct{}
@@ -34,10 +39,13 @@ type stream struct {
 	queue     []byte
 	sentBytes uint64
 	err       error
+	// credit is how long the standby may still keep effects waiting, as of charged. earned is the part since the last Commit.
+	credit, earned time.Duration
+	charged        time.Time
 }
 
 func newStream(conn net.Conn, timeout time.Duration) *stream {
-	s := &stream{conn: conn, timeout: timeout, protected: make(chan struct{}), failed: make(chan struct{})}
+	s := &stream{conn: conn, timeout: timeout, credit: timeout, protected: make(chan struct{}), failed: make(chan struct{})}
 	s.changed.L = &s.mu
 	return s
 }
@@ -51,7 +59,17 @@ func (s *stream) send(m commit.Message) {
 	}
 	if s.core.Send(m) {
 		s.queue = appendMessage(s.queue, m)
+		s.addCredit(m)
 		s.changed.Broadcast()
+	}
+}
+
+// addCredit grants the time that a message may take. It must be called with mu held.
+func (s *stream) addCredit(m commit.Message) {
+	transfer := time.Duration(m.Cost()) * time.Second / minRate
+	s.credit, s.earned = s.credit+transfer, s.earned+transfer
+	if m.Kind == commit.Commit { // The previous checkpoint has been acknowledged, so its unused credit lapses.
+		s.credit, s.earned = min(s.credit, s.timeout+s.earned)+maxRoundTrip, 0
 	}
 }
 
@@ -61,6 +79,7 @@ func (s *stream) hold(method func(*commit.Primary[permit], permit) []permit) per
 	defer s.mu.Unlock()
 	p, waiting := make(permit), s.core.Waiting()
 	if grant(method(&s.core, p)); !waiting {
+		s.charged = time.Now()
 		s.restartTimeout()
 	}
 	return p
@@ -86,7 +105,7 @@ func (p permit) await(ctx context.Context) error {
 func (s *stream) restartTimeout() {
 	var deadline time.Time
 	if s.core.Waiting() {
-		deadline = time.Now().Add(s.timeout)
+		deadline = time.Now().Add(min(s.timeout, s.credit))
 	}
 	_ = s.conn.SetReadDeadline(deadline) // It fails only on a closed connection.
 }
@@ -150,6 +169,9 @@ func (s *stream) read() {
 func (s *stream) acknowledge(count uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if now := time.Now(); s.core.Waiting() {
+		s.credit, s.charged = s.credit-now.Sub(s.charged), now
+	}
 	was := s.core.Protected()
 	permits, err := s.core.Acknowledge(count)
 	grant(permits)
@@ -161,7 +183,7 @@ func (s *stream) acknowledge(count uint64) error {
 
 func (s *stream) explain(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("the standby has not responded for %v", s.timeout)
+		return fmt.Errorf("the standby is unresponsive or too slow: it has fallen behind by %v", s.timeout)
 	}
 	return fmt.Errorf("the connection to the standby was lost: %w", err)
 }

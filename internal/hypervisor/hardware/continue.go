@@ -33,8 +33,12 @@ func ContinueObstacle(s *argonv1.MachineSpec) string {
 	return ""
 }
 
+// StreamBytes is the additional memory that a fault-tolerant machine needs on each of its two servers: for the messages and
+// packets that wait on the primary, and for the device state on the standby.
+const StreamBytes = 128 << 20
+
 // StandbyBufferBytes returns the memory in which a standby collects the changes between two checkpoints.
-func StandbyBufferBytes(s *argonv1.MachineSpec) uint64 {
+func StandbyBufferBytes(cpus uint32, memoryBytes uint64) uint64 {
 	const base, perCPU = 128 << 20, 128 << 20
-	return base + min(s.GetMemoryBytes(), perCPU*uint64(s.GetCpus()))
+	return base + min(memoryBytes, perCPU*uint64(cpus))
 }

@@ -49,6 +49,8 @@ func XenObstacle(s *argonv1.MachineSpec) string {
 		return "UEFI"
 	case s.GetCpuset() != "":
 		return "CPU pinning"
+	case record.FaultTolerant(s):
+		return "the failover policy continue"
 	case s.GetLimits().GetDiskIops() > 0 || s.GetLimits().GetDiskBytesPerSecond() > 0:
 		return "disk limits"
 	case m.GetBoot() == argonv1.BootFrom_BOOT_FROM_CD && XenMode(m) != XenHVM:

@@ -21,8 +21,8 @@ const (
 	memoryFD = 3
 	// ignoreSharedCap has kept its name and its meaning from QEMU 4.0 to 10.0.
 	ignoreSharedCap = "x-ignore-shared"
-	// finalizeInterval is how often the run state is polled after the device state has arrived.
-	finalizeInterval = 100 * time.Microsecond
+	// The run state is polled after the device state has arrived, with pauses that double within this range.
+	firstFinalizePause, maxFinalizePause = 100 * time.Microsecond, 10 * time.Millisecond
 )
 
 // FileStore hands open files to the processes of a proc.Runner. See supervisor.Client.
@@ -197,7 +197,7 @@ func (t *tracker) saveDevices(ctx context.Context, stream io.Reader) ([]byte, er
 
 // awaitSaved waits until QEMU accepts cont, which it usually does as soon as it has closed the stream.
 func (t *tracker) awaitSaved(ctx context.Context) error {
-	for {
+	for pause := firstFinalizePause; ; pause = min(2*pause, maxFinalizePause) {
 		done, err := t.guest.migrator.migrationDone(ctx)
 		if err != nil {
 			return err
@@ -205,7 +205,7 @@ func (t *tracker) awaitSaved(ctx context.Context) error {
 		if status, err := t.guest.run.status(ctx); err != nil || done && status.State != hypervisor.Switchover {
 			return err
 		}
-		time.Sleep(finalizeInterval)
+		time.Sleep(pause)
 	}
 }
 

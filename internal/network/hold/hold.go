@@ -22,8 +22,10 @@ import (
 )
 
 const (
-	// maxFrames limits the frames that wait for the next Mark on each device. The kernel drops further ones, like a full link.
+	// maxFrames limits the frames of a machine that wait for the next Mark. The kernel drops further ones, like a full link.
 	maxFrames = 2048
+	// maxMarkedBytes limits the frames that one Mark takes over from the kernel. It drops the others.
+	maxMarkedBytes = 16 << 20
 	// maxFrameBytes has space for a frame with segmentation offload, and its virtio header.
 	maxFrameBytes = 66 << 10
 	// releasedMark is the packet mark of a released frame. markOffset is the position of that field in struct __sk_buff.
@@ -41,14 +43,14 @@ type Queue struct {
 func Start(devices []string) (*Queue, error) {
 	q := &Queue{buffer: make([]byte, maxFrameBytes)}
 	for _, name := range devices {
-		if err := q.add(name); err != nil {
+		if err := q.add(name, maxFrames/len(devices)); err != nil {
 			return nil, errors.Join(fmt.Errorf("hold the packets from device %s: %w", name, err), q.Close())
 		}
 	}
 	return q, nil
 }
 
-func (q *Queue) add(name string) error {
+func (q *Queue) add(name string, frames int) error {
 	guest, err := netlink.LinkByName(name)
 	if err != nil {
 		return err
@@ -58,7 +60,7 @@ func (q *Queue) add(name string) error {
 		return fmt.Errorf("open /dev/net/tun: %w", err)
 	}
 	q.taps = append(q.taps, fd)
-	holder, err := createTap(fd)
+	holder, err := createTap(fd, frames)
 	if err != nil {
 		return err
 	}
@@ -77,7 +79,7 @@ func (q *Queue) add(name string) error {
 }
 
 // createTap creates a device that lasts until fd is closed, and on which the host sends nothing.
-func createTap(fd int) (netlink.Link, error) {
+func createTap(fd, frames int) (netlink.Link, error) {
 	request, _ := unix.NewIfreq(layout.Prefix + "h%d")
 	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
@@ -92,7 +94,7 @@ func createTap(fd int) (netlink.Link, error) {
 	}
 	const offloads = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6 | unix.TUN_F_TSO_ECN
 	return link, errors.Join(err,
-		unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, offloads), netlink.LinkSetTxQLen(link, maxFrames), netlink.LinkSetUp(link))
+		unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, offloads), netlink.LinkSetTxQLen(link, frames), netlink.LinkSetUp(link))
 }
 
 // redirect returns the end of a program, which sends the frame to another device.
@@ -149,12 +151,15 @@ func End(devices []string) error {
 func (q *Queue) Mark() (release func()) {
 	frames := make([][][]byte, len(q.taps))
 	for i, fd := range q.taps {
-		for range maxFrames {
+		left := maxMarkedBytes / len(q.taps)
+		for range maxFrames / len(q.taps) {
 			n, err := unix.Read(fd, q.buffer)
 			if err != nil {
 				break
 			}
-			frames[i] = append(frames[i], slices.Clone(q.buffer[:min(n, maxFrameBytes)]))
+			if left -= n; left >= 0 {
+				frames[i] = append(frames[i], slices.Clone(q.buffer[:min(n, maxFrameBytes)]))
+			}
 		}
 	}
 	return func() {

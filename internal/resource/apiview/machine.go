@@ -48,6 +48,8 @@ func machineProgress(st *catalog.State, m *catalogv1.Machine, s *argonv1.Machine
 		return "migrating or restarting", ""
 	case s.GetUnhealthy():
 		return "unhealthy", ""
+	case s.GetProtection().GetReason() != "" && record.Running(m) && len(s.GetPendingHotplug()) == 0:
+		return "not protected: " + s.GetProtection().GetReason(), ""
 	}
 	return strings.Join(s.GetPendingHotplug(), "; "), ""
 }

@@ -19,22 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// HasOnlyInSyncReplica reports whether a server has a volume's only in-sync replica. Replicas on
-// removed servers are ignored, although the volume's record may still list them for a short time.
-func HasOnlyInSyncReplica(st *catalog.State, v *catalogv1.Volume, serverID string) bool {
-	here, elsewhere := false, false
-	for _, r := range v.GetReplicas() {
-		switch {
-		case !record.InSync(r):
-		case r.GetServerId() == serverID:
-			here = true
-		case st.Servers.Get(r.GetServerId()) != nil:
-			elsewhere = true
-		}
-	}
-	return here && !elsewhere
-}
-
 // SoleImageCopies returns the names of the images whose only copy is on the given server.
 func SoleImageCopies(st *catalog.State, serverID string) []string {
 	var names []string
@@ -130,6 +114,18 @@ func shutdownWaits(st *catalog.State, s *argonv1.Server) (waits []string) {
 	return waits
 }
 
+// standbyWaits lists the standbys that a drain has yet to replace. It does not wait for a machine that cannot get one.
+func standbyWaits(st *catalog.State, serverID string) (waits []string) {
+	machines := slices.AppendSeq(slices.Collect(st.MachinesWithStandbyOn(serverID)), st.MachinesUnprotectedBy(serverID))
+	for _, m := range slices.Compact(resource.SortByName(slices.Values(machines))) {
+		building := record.StandbyOf(m).GetPhase() < record.StandbyValid && record.Running(m) && workload.StandbyBlocker(st, m) == ""
+		if building || record.StandbyServer(m) == serverID {
+			waits = append(waits, fmt.Sprintf("machine %s waits for a new standby", record.QualifiedName(m)))
+		}
+	}
+	return waits
+}
+
 // DrainBlockers lists what a drain is still waiting for. When the list is empty, the server can be
 // powered off.
 func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
@@ -144,7 +140,7 @@ func DrainBlockers(st *catalog.State, s *argonv1.Server) []*argonv1.Hint {
 			left = append(left, record.Hintf("%s %s %s", record.Noun(m), record.QualifiedName(m), machineWaits(ledger, s, m)))
 		}
 	}
-	left = append(left, resource.PlainHints(shutdownWaits(st, s))...)
+	left = append(left, resource.PlainHints(slices.Concat(standbyWaits(st, id), shutdownWaits(st, s)))...)
 	if !s.GetDrain().GetEvacuate() {
 		return left
 	}
@@ -179,7 +175,7 @@ func machineWaits(l *placement.Ledger, s *argonv1.Server, m *catalogv1.Machine) 
 		return "cannot move: " + err.Error()
 	}
 	if l.State().AwaitsTarget(m) {
-		return "is queued to move, and waits for server " + resource.ServerName(l.State(), m.GetFailoverTarget().GetServerId()) +
+		return "waits for server " + resource.ServerName(l.State(), m.GetFailoverTarget().GetServerId()) +
 			" to unpack its image"
 	}
 	for other := range l.State().InstancesOf(m.GetInstanceOf().GetAppId()) {
@@ -242,7 +238,7 @@ func RemovalRisks(st *catalog.State, s *argonv1.Server) []string {
 		switch {
 		case v.GetRecovery() != nil:
 			unknown = append(unknown, record.QualifiedName(v))
-		case HasOnlyInSyncReplica(st, v, id):
+		case placement.HasOnlyInSyncReplica(st, v, id):
 			lost = append(lost, record.QualifiedName(v))
 		default:
 			fewer = append(fewer, record.QualifiedName(v))

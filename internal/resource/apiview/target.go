@@ -27,7 +27,8 @@ func TargetWarnings(st *catalog.State, now time.Time) (w []Warning) {
 			why = "is still preparing the images"
 		}
 		for _, m := range resource.SortByName(st.MachinesFailingOverTo(s.GetMeta().GetId())) {
-			if !record.HasGuest(m) || record.Stays(m) || alive && (isRecent(m, now) || st.IsPrepared(m)) {
+			expected := isRecent(m, now) && m.GetFailoverTarget().GetError() == ""
+			if !record.HasGuest(m) || record.Stays(m) || alive && (expected || st.IsPrepared(m)) {
 				continue
 			}
 			if names = append(names, record.QualifiedName(m)); alive && m.GetFailoverTarget().GetError() != "" {

@@ -41,6 +41,9 @@ func Server(st *catalog.State, s *argonv1.Server) *argonv1.ServerView {
 			v.Machines++
 		}
 	}
+	for range st.MachinesWithStandbyOn(id) {
+		v.Standbys++
+	}
 	for range placement.ReplicasOn(st, id) {
 		v.Replicas++
 	}

@@ -225,7 +225,7 @@ func workloadWarnings(st *catalog.State, m *catalogv1.Machine) (w []Warning) {
 			name, humanize.IBytes(u.GetUsedBytes()), humanize.IBytes(u.GetTotalBytes()))))
 	}
 	if p := protectionOf(st, m); p != nil && !p.GetProtected() {
-		w = append(w, About("machine-unprotected", m, record.Hintf("machine %s would reboot if its server failed: %s", name, p.GetReason())))
+		w = append(w, About("machine-unprotected", m, record.Hintf("fault-tolerant machine %s is not protected: %s", name, p.GetReason())))
 	}
 	for _, c := range closedPorts(st, m) {
 		w = append(w, About("port-closed", m, record.Hintf("%s %s is unreachable at %s", record.Noun(m), name, c)))

@@ -133,7 +133,7 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 		case v.GetRemoving():
 		case driver.Of(v).Local:
 			local = append(local, record.QualifiedName(v))
-		case apiview.HasOnlyInSyncReplica(st, v, id) && !replicaFits(after, v):
+		case placement.HasOnlyInSyncReplica(st, v, id) && !replicaFits(after, v):
 			stuck = append(stuck, record.QualifiedName(v))
 		}
 	}

@@ -128,7 +128,7 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 		case v.GetRemoving():
 		case alive && driver.Home(v) == id:
 			local = append(local, record.QualifiedName(v))
-		case apiview.HasOnlyInSyncReplica(st, v, id):
+		case placement.HasOnlyInSyncReplica(st, v, id):
 			volumes = append(volumes, record.QualifiedName(v))
 		case slices.Contains(record.ReplicaServers(v), id):
 			replicas = append(replicas, record.QualifiedName(v))

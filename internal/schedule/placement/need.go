@@ -52,6 +52,9 @@ func NeedOf(m *catalogv1.Machine) Need {
 		// After a shrink, keep the larger size reserved until the guest has released the memory.
 		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes())
 	}
+	if record.FaultTolerant(s) {
+		n.MemoryBytes += hardware.StreamBytes
+	}
 	if s.GetHugePageBytes() != 0 {
 		n.MemoryBytes = 0 // All of a server's huge pages already count as allocated.
 	}
@@ -65,6 +68,6 @@ func NeedOf(m *catalogv1.Machine) Need {
 func StandbyNeed(m *catalogv1.Machine) Need {
 	m = record.AsStarted(m)
 	n := NeedOf(m)
-	n.MemoryBytes += hardware.StandbyBufferBytes(m.GetSpec())
+	n.MemoryBytes += hardware.StandbyBufferBytes(n.CPUs, m.GetSpec().GetMemoryBytes())
 	return n
 }

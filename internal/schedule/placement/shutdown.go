@@ -163,6 +163,22 @@ func (c shutdownCheck) image(i *catalogv1.Image) []ShutdownRisk {
 	return []ShutdownRisk{{Text: text, Temporary: fetching, Data: true}}
 }
 
+// HasOnlyInSyncReplica reports whether a server has a volume's only in-sync replica. Replicas on
+// removed servers are ignored, although the volume's record may still list them for a short time.
+func HasOnlyInSyncReplica(st *catalog.State, v *catalogv1.Volume, serverID string) bool {
+	here, elsewhere := false, false
+	for _, r := range v.GetReplicas() {
+		switch {
+		case !record.InSync(r):
+		case r.GetServerId() == serverID:
+			here = true
+		case st.Servers.Get(r.GetServerId()) != nil:
+			elsewhere = true
+		}
+	}
+	return here && !elsewhere
+}
+
 // VoterIDs returns the IDs of the voting members of two etcd clusters: the one that stores the
 // catalog, and the one that stores app data.
 func VoterIDs(st *catalog.State) (catalogVoters, appVoters []string) {

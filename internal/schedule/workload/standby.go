@@ -1,7 +1,9 @@
 package workload
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -10,6 +12,34 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
+
+const devicesChanging = "its devices are changing"
+
+// ProtectionGap explains why a running fault-tolerant machine would not continue after the loss of its server, or returns "".
+func ProtectionGap(st *catalog.State, m *catalogv1.Machine) string {
+	serverID, phase := record.StandbyServer(m), record.StandbyOf(m).GetPhase()
+	name := st.Servers.Get(serverID).GetMeta().GetName()
+	switch {
+	case serverID == "":
+		return cmp.Or(StandbyBlocker(st, m), m.GetAssignment().GetUnprotected().GetReason(), "it has no standby yet")
+	case !placement.Alive(st, serverID):
+		return "server " + name + ", which holds its standby, is down"
+	case phase < record.StandbyValid && !record.Running(m):
+		return "its memory can be copied only while it runs"
+	case phase == record.StandbyNamed && m.GetStatus().GetDevicesDetail() != "":
+		return devicesChanging + ": " + m.GetStatus().GetDevicesDetail()
+	case phase < record.StandbyValid:
+		return "its memory is being copied to server " + name
+	case st.Cluster.GetHaPaused() != nil:
+		return "high availability is paused"
+	}
+	for _, d := range record.EffectiveHardware(m).GetDisks() {
+		if v := st.Volumes.Get(d.GetId()); placement.HasOnlyInSyncReplica(st, v, m.GetAssignment().GetServerId()) {
+			return fmt.Sprintf("volume %s is in sync only on the machine's own server", v.GetMeta().GetName())
+		}
+	}
+	return ""
+}
 
 // StandbyBlocker explains why a machine must not have a standby now, or returns "".
 func StandbyBlocker(st *catalog.State, m *catalogv1.Machine) string {
@@ -26,8 +56,8 @@ func StandbyBlocker(st *catalog.State, m *catalogv1.Machine) string {
 		return "it is moving to another server"
 	case PendingCheckpoint(st, m) != nil:
 		return "its memory is being saved"
-	case !record.PendingChange(m).None():
-		return "its devices are changing"
+	case !record.PendingChange(m).None() && m.GetStatus().GetDevicesDetail() == "": // After an error, the primary decides.
+		return devicesChanging
 	case HasLocalVolume(st, m):
 		return "it has a local volume"
 	case a.GetActiveHardware().GetMaxMemoryBytes() != 0 || hardware.ContinueObstacle(record.AsStarted(m).GetSpec()) != "":
@@ -36,14 +66,18 @@ func StandbyBlocker(st *catalog.State, m *catalogv1.Machine) string {
 	return ""
 }
 
-// PlaceStandby chooses the server for the standby of a running machine. It prefers another zone, from the top level down.
+// PlaceStandby chooses the server for the standby of a running machine. It prefers another zone, from the top level down, and
+// avoids the server of a standby that has just failed.
 func PlaceStandby(l *placement.Ledger, m *catalogv1.Machine) (serverID string, err error) {
 	st := l.State()
 	d := ElsewhereDemand(st, record.AsStarted(m))
 	d.Need, d.FaultTolerant, d.Affinity = placement.StandbyNeed(m), true, ""
 	zones, primary := strings.Split(st.Servers.Get(d.At).GetZone(), "/"), d.Not
+	if last := m.GetAssignment().GetUnprotected(); last.GetFailures() > 0 {
+		d.LastResort = []string{last.GetServerId()}
+	}
 	for depth := 1; depth <= len(zones) && zones[0] != ""; depth++ {
-		d.Not = nil
+		d.Not = slices.Clone(d.LastResort)
 		for id, s := range st.Servers.All() {
 			if record.InZone(s, strings.Join(zones[:depth], "/")) {
 				d.Not = append(d.Not, id)

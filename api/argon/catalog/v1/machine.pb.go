@@ -934,7 +934,10 @@ type Unprotected struct {
 	Reason string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	Since  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
 	// The number of standbys in a row that have failed early. It delays the next one.
-	Failures      uint32 `protobuf:"varint,3,opt,name=failures,proto3" json:"failures,omitempty"`
+	Failures uint32 `protobuf:"varint,3,opt,name=failures,proto3" json:"failures,omitempty"`
+	// The server that held the last standby, or the machine's own server if its drain has ended that standby. A drain of this
+	// server waits for the next standby.
+	ServerId      string `protobuf:"bytes,4,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -988,6 +991,13 @@ func (x *Unprotected) GetFailures() uint32 {
 		return x.Failures
 	}
 	return 0
+}
+
+func (x *Unprotected) GetServerId() string {
+	if x != nil {
+		return x.ServerId
+	}
+	return ""
 }
 
 // Move requests that a machine leave its server. The machine is stopped there and started on the
@@ -1281,11 +1291,12 @@ const file_argon_catalog_v1_machine_proto_rawDesc = "" +
 	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x123\n" +
 	"\alatency\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12:\n" +
 	"\facceleration\x18\a \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\x12!\n" +
-	"\fmachine_type\x18\b \x01(\tR\vmachineType\"s\n" +
+	"\fmachine_type\x18\b \x01(\tR\vmachineType\"\x90\x01\n" +
 	"\vUnprotected\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
-	"\bfailures\x18\x03 \x01(\rR\bfailures\"\xb1\x01\n" +
+	"\bfailures\x18\x03 \x01(\rR\bfailures\x12\x1b\n" +
+	"\tserver_id\x18\x04 \x01(\tR\bserverId\"\xb1\x01\n" +
 	"\x04Move\x12$\n" +
 	"\x0efrom_server_id\x18\x01 \x01(\tR\ffromServerId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x120\n" +

@@ -344,7 +344,7 @@ var errNotDir = errors.New("not a directory")
 // resolveDir resolves the symlinks in a directory path, and creates missing directories.
 func (u *unpacker) resolveDir(name string) (string, error) {
 	if at, ok := u.dirs[name]; ok || name == "." {
-		return path.Clean(at), nil
+		return path.Clean(at), u.countLookups(at, walksPerFile)
 	}
 	at, links := ".", 0
 	for todo := strings.Split(name, "/"); len(todo) > 0; {
@@ -356,7 +356,7 @@ func (u *unpacker) resolveDir(name string) (string, error) {
 		if len(next) > maxPathLength { // symlinks can lengthen a path
 			return "", errPathTooLong
 		}
-		if err := u.countLookup(next); err != nil {
+		if err := u.countLookups(next, 1); err != nil {
 			return "", err
 		}
 		about, err := u.root.Lstat(next)

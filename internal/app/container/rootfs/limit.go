@@ -38,6 +38,8 @@ const (
 	pathOverhead = 128
 	// An image may look up freeLookups path components, and lookupsPerFile more for each of its files.
 	freeLookups, lookupsPerFile = 1 << 18, 1000
+	// walksPerFile is about the number of operations that create a file, each of which walks the file's path.
+	walksPerFile = 10
 	// maxZstdWindow limits the decoder's memory. It is the zstd tool's default limit.
 	maxZstdWindow = 128 << 20
 	zstdMagic     = "\x28\xb5\x2f\xfd"
@@ -129,9 +131,9 @@ func (u *unpacker) reserve(size int64) error {
 	return u.space.use(perFile)
 }
 
-// countLookup counts the time that the lookup of a path takes.
-func (u *unpacker) countLookup(path string) error {
-	if u.lookups += strings.Count(path, "/") + 1; u.lookups > freeLookups {
+// countLookups counts the time that it takes to walk a path several times.
+func (u *unpacker) countLookups(path string, walks int) error {
+	if u.lookups += walks * (strings.Count(path, "/") + 1); u.lookups > freeLookups {
 		return errTooManyLookups
 	}
 	return u.ctx.Err()

@@ -62,3 +62,15 @@ func TestUnpackStopsEndlessLookups(t *testing.T) {
 		t.Error("the image was unpacked")
 	}
 }
+
+func TestUnpackStopsManyFilesInADeepDirectory(t *testing.T) {
+	for depth, ok := range map[int]bool{50: true, 900: false} {
+		var entries []entry
+		for i := range 200 {
+			entries = append(entries, entry{fmt.Sprint(strings.Repeat("d/", depth), i), ""})
+		}
+		if _, err := unpack(t, imageOf(t, tarOf(t, entries...)), ampleLimit); (err == nil) != ok {
+			t.Errorf("depth %d: got %v", depth, err)
+		}
+	}
+}

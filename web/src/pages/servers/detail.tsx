@@ -145,6 +145,7 @@ export function ServerPage({ name }: { name: string }) {
             Roles: roleNames(server).join(", "),
             CPUs: record.capacity?.cpus,
             Memory: record.capacity && bytes(record.capacity.memoryBytes),
+            Standbys: view.standbys || undefined,
             Version: record.version,
             Labels: <Tags items={pairs(server.meta.labels)} />,
           }}
