@@ -428,7 +428,7 @@ func TestPrimaryOnlyAdvancesItsStandby(t *testing.T) {
 		"validate":             {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyValid }, true},
 		"remove":               {"m-me", remove("other"), true},
 		"blame another server": {"m-me", remove("third"), false},
-		"shrink the standby":   {"m-me", func(a *catalogv1.Assignment) { a.ActiveHardware = &argonv1.Hardware{MemoryBytes: 1} }, false},
+		"shrink the standby":   {"m-me", func(a *catalogv1.Assignment) { a.ActiveHardware.MemoryBytes /= 2 }, false},
 		"go back":              {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyNamed }, false},
 		"take over":            {"m-me", func(a *catalogv1.Assignment) { a.Standby.Phase = record.StandbyTakingOver }, false},
 		"choose a server":      {"m-me", func(a *catalogv1.Assignment) { a.Standby.ServerId = "third" }, false},
@@ -436,7 +436,10 @@ func TestPrimaryOnlyAdvancesItsStandby(t *testing.T) {
 	} {
 		st := fixture()
 		for id, standby := range map[string]string{"m-me": "other", "m-other": "me"} {
-			a := st.Machines.Get(id).GetAssignment()
+			m := st.Machines.Get(id)
+			m.Spec.MemoryBytes = 1 << 30
+			a := m.GetAssignment()
+			a.ActiveHardware = record.HardwareOf(m)
 			a.Standby = &catalogv1.Standby{Id: "s", ServerId: standby, Epoch: a.GetEpoch(), Phase: record.StandbySyncing}
 		}
 		update := edit(&st.Machines, tt.machine, func(m *machine) { tt.change(m.GetAssignment()) })
