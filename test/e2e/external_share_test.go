@@ -66,6 +66,11 @@ func TestHostNetwork(t *testing.T) {
 		c.check(false, "not permitted", "app", "exec", "web", "--", "busybox", "httpd", "-f", "-p", wildcard)
 	}
 	c.check(true, "", "app", "exec", "web", "--", "busybox", "httpd", "-p", "127.0.0.2:53")
+	c.prints("user create eve --no-password", "")
+	c.prints("role grant editor --user eve --project default", "")
+	c.prints("client create eve certs --user eve", "")
+	asEditor := c.Outside() + harness.Binary(t) + " --certs certs app exec "
+	c.locally(asEditor + "other -- busybox true && " + asEditor + "web -- busybox true 2>&1 | grep 'only a cluster admin'")
 	c.prints("project create shop --allow host-network", "")
 	c.prints("image import box root.tar --format app --project shop", "")
 	c.prints("app run tenant --project shop --image box --host-network -- busybox httpd -f -p 83", "")

@@ -261,6 +261,30 @@ test("an error appears beside its field", async ({ page }) => {
   }
 });
 
+test("a form notices that a chosen name has passed to another object", async ({ page }) => {
+  for (const name of ["chosen", "other"]) argon("volume", "create", name, "--size", "16MiB");
+  await page.goto("/machines/default/vm/disks");
+  await button(page, "Attach volume").click();
+  const volume = page.locator("dialog").getByLabel("Volume");
+  await volume.selectOption("chosen");
+  argon("volume", "rename", "chosen", "former");
+  argon("volume", "rename", "other", "chosen");
+  await expect(volume.locator('option[value="other"]')).toHaveCount(0);
+  await submit(page, {});
+  await expect(page.getByRole("alert")).toContainText("chosen now belongs to another volume");
+  for (const name of ["chosen", "former"]) argon("volume", "rm", name, "--yes");
+});
+
+test("Escape keeps the input during a review", async ({ page }) => {
+  await page.goto("/machines/default/vm");
+  await button(page, "Edit").click();
+  await page.locator("dialog").getByLabel("Deletion protection").check();
+  await page.route("**/UpdateResource", () => {}); // The dry run never ends.
+  await button(page, "Review").click();
+  await page.keyboard.press("Escape");
+  await expect(page.getByText("Press Escape again to discard your input.")).toBeVisible();
+});
+
 test("a removal says at once what prevents it, in the form's own words", async ({ page }) => {
   argon("image", "import", "base", setting("IMAGE"));
   argon("volume", "create", "derived", "--image", "base");

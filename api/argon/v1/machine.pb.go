@@ -5454,12 +5454,12 @@ var File_argon_v1_machine_proto protoreflect.FileDescriptor
 
 const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
-	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x86\x02\n" +
+	"\x16argon/v1/machine.proto\x12\bargon.v1\x1a\x14argon/v1/error.proto\x1a\x13argon/v1/meta.proto\x1a\x14argon/v1/rules.proto\x1a\x15argon/v1/server.proto\x1a\x15argon/v1/volume.proto\x1a\x1bbuf/validate/validate.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x88\x02\n" +
 	"\aMachine\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.argon.v1.MachineSpecR\x04spec\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:{\x92\xb5\x18w\n" +
-	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2N*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture\"\xc4\x0e\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.argon.v1.MachineStatusR\x06status:}\x92\xb5\x18y\n" +
+	"\amachine\x12\x06 \x018\x01@\x01\x1a\x048\x01@\x03 \x01*\fkeep_volumes2P*\x17spec.container.image_id2\tspec.cpus2\x0fspec.on_failure2\x17spec.model.architecture8\x01\"\xc4\x0e\n" +
 	"\rMachineStatus\x120\n" +
 	"\adesired\x18\x01 \x01(\x0e2\x16.argon.v1.DesiredStateR\adesired\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.argon.v1.MachineStateR\x05state\x120\n" +

@@ -245,8 +245,10 @@ type Documents struct {
 	HoldsData bool `protobuf:"varint,4,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
 	// The paths of further fields that have the options of these names. A machine needs them, because the same fields
 	// follow other rules in the template of an app.
-	CreateOnly    []string `protobuf:"bytes,5,rep,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
-	Computed      []string `protobuf:"bytes,6,rep,name=computed,proto3" json:"computed,omitempty"`
+	CreateOnly []string `protobuf:"bytes,5,rep,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
+	Computed   []string `protobuf:"bytes,6,rep,name=computed,proto3" json:"computed,omitempty"`
+	// Removing such a resource also removes the volumes that were created with it.
+	OwnsVolumes   bool `protobuf:"varint,7,opt,name=owns_volumes,json=ownsVolumes,proto3" json:"owns_volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -321,6 +323,13 @@ func (x *Documents) GetComputed() []string {
 		return x.Computed
 	}
 	return nil
+}
+
+func (x *Documents) GetOwnsVolumes() bool {
+	if x != nil {
+		return x.OwnsVolumes
+	}
+	return false
 }
 
 // Equivalence lets a client compare the value that it wrote with the canonical value that it reads back.
@@ -679,7 +688,7 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"\x05write\x18\x03 \x01(\v2\x14.argon.v1.PermissionR\x05write\x12\x1c\n" +
 	"\trenamable\x18\x04 \x01(\bR\trenamable\x12%\n" +
 	"\x0edelete_options\x18\x05 \x03(\tR\rdeleteOptions\x121\n" +
-	"\tdocuments\x18\x06 \x01(\v2\x13.argon.v1.DocumentsR\tdocuments\"\xc2\x01\n" +
+	"\tdocuments\x18\x06 \x01(\v2\x13.argon.v1.DocumentsR\tdocuments\"\xe5\x01\n" +
 	"\tDocuments\x12 \n" +
 	"\vunsupported\x18\x01 \x01(\bR\vunsupported\x12\x14\n" +
 	"\x05alias\x18\x02 \x01(\tR\x05alias\x12!\n" +
@@ -688,7 +697,8 @@ const file_argon_v1_rules_proto_rawDesc = "" +
 	"holds_data\x18\x04 \x01(\bR\tholdsData\x12\x1f\n" +
 	"\vcreate_only\x18\x05 \x03(\tR\n" +
 	"createOnly\x12\x1a\n" +
-	"\bcomputed\x18\x06 \x03(\tR\bcomputed\"\x8b\x01\n" +
+	"\bcomputed\x18\x06 \x03(\tR\bcomputed\x12!\n" +
+	"\fowns_volumes\x18\a \x01(\bR\vownsVolumes\"\x8b\x01\n" +
 	"\vEquivalence\x12.\n" +
 	"\bnotation\x18\x01 \x01(\x0e2\x12.argon.v1.NotationR\bnotation\x12\x14\n" +
 	"\x05empty\x18\x02 \x01(\tR\x05empty\x12\x1c\n" +

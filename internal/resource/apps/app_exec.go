@@ -31,14 +31,13 @@ func (s Service) ExecInApp(ctx context.Context, stream machines.ExecStream) erro
 	if err != nil {
 		return err
 	}
-	if tenancy.IsBuiltIn(m.GetSpec()) && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return resource.Errorf(resource.ReasonNotAllowed,
-			"%s is part of Argon and has access to its server: only a cluster admin may run commands in it",
-			start.GetName())
+	st := s.Env.CachedState(ctx)
+	reserved := tenancy.Reserved(st, m)
+	if tenancy.IsBuiltIn(m.GetSpec()) {
+		reserved = "a part of Argon, which has access to its server"
 	}
-	if len(m.GetSpec().GetContainer().GetDevices()) > 0 && !resource.IsClusterAdmin(ctx, s.Env.CachedState(ctx)) {
-		return resource.Errorf(resource.ReasonNotAllowed,
-			"app %s has devices of its server: only a cluster admin may run commands in it", start.GetName())
+	if reserved != "" && !resource.IsClusterAdmin(ctx, st) {
+		return resource.Errorf(resource.ReasonNotAllowed, "app %s: only a cluster admin may run commands in %s", start.GetName(), reserved)
 	}
 	if at := m.GetAssignment().GetServerId(); at != s.Env.ServerID {
 		if resource.IsForwarded(ctx) {

@@ -45,6 +45,12 @@ func (m managed) ModifyPlan(ctx context.Context, req resource.ModifyPlanRequest,
 		}
 		return err
 	})
+	if len(res.RequiresReplace) > 0 && !res.Diagnostics.HasError() {
+		m.setProject(key, config)
+		m.run(ctx, "plan", key, &res.Diagnostics, func(ctx context.Context, o operation) error {
+			return planning{operation: o, config: config}.tryReplacement(ctx)
+		})
+	}
 }
 
 // planning plans the change of one resource. prior is nil for a creation, and config is nil for a deletion.
@@ -132,15 +138,25 @@ func (p planning) tryCreation(ctx context.Context) error {
 	if _, err = p.Resources.CreateResource(ctx, req); !is(err, argonv1.ErrorReason_ERROR_REASON_EXISTS) {
 		return certain(err)
 	}
-	// This may be a replacement, which must be checked before its predecessor is destroyed.
-	name := r.GetMeta().GetName()
-	r.GetMeta().Name = otherName(name)
-	_, err = p.Resources.CreateResource(ctx, req)
+	return p.tryReplacement(ctx) // A user can force a replacement, which ModifyPlan cannot recognize.
+}
+
+// tryReplacement checks a creation before the resource's predecessor is destroyed. It omits the values that are still unknown.
+func (p planning) tryReplacement(ctx context.Context) error {
+	known, _ := attribute.Resolve(p.config, nil).(attribute.Object)
+	r, err := p.decode(known)
+	if err != nil || p.source != nil {
+		return nil // The plan of the creation reports an invalid value.
+	}
+	name := otherName(cmp.Or(r.GetMeta().GetName(), "unknown"))
+	r.GetMeta().Name = name
+	_, err = p.Resources.CreateResource(ctx, &argonv1.CreateResourceRequest{Resource: schema.Wrap(r), ValidateOnly: true})
+	losesData := p.GetDocuments().GetHoldsData() || p.GetDocuments().GetOwnsVolumes()
 	switch missing := is(err, argonv1.ErrorReason_ERROR_REASON_NOT_FOUND); {
-	case missing && p.GetDocuments().GetHoldsData():
+	case missing && losesData:
 		return fmt.Errorf("the replacement would destroy data, and might then fail: first create the missing resource: %w", err)
-	case certain(err) != nil:
-		return fmt.Errorf("try the replacement under the name %s: %w", otherName(name), err)
+	case certain(err) != nil && !attribute.HasUnknown(p.config):
+		return fmt.Errorf("try the replacement under the name %s: %w", name, err)
 	}
 	return nil
 }

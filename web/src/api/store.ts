@@ -80,6 +80,15 @@ class Collection<View, Rec extends { meta?: Meta; status?: unknown }> {
     return this.byName.value.get(`${project}/${name}`);
   }
 
+  /** Returns a function that names the kind if a name has since passed to another object. */
+  watchNames() {
+    const before = this.byName.peek();
+    return (name: string, project: string) => {
+      const [was, is] = [before, this.byName.peek()].map((entries) => entries.get(`${project}/${name}`));
+      return was && is && was.id !== is.id ? this.catalogKind : undefined;
+    };
+  }
+
   put(id: string, view: View) {
     const record = this.recordOf(view);
     if (!record?.meta) return;
@@ -144,6 +153,12 @@ export const names = (entries: Named[]) => entries.map((entry) => entry.name);
 export const serverName = (id?: string) => live.server.get(id)?.name ?? "";
 
 const collections = Object.values(live);
+
+/** Is like Collection.watchNames, for all kinds. */
+export function watchNames() {
+  const watches = collections.map((collection) => collection.watchNames());
+  return (name: string, project: string) => watches.map((reusedBy) => reusedBy(name, project)).find(Boolean);
+}
 
 /** Shows the result of an update before the watch does, so that the user's next change does not conflict with it. */
 export function showUpdate(updated: { meta?: Meta }) {

@@ -3,7 +3,7 @@ import { type ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { errorDetail, errorText, sessionEnded } from "@/api/client";
 import { can, isProjectScoped } from "@/api/session";
-import { live, names } from "@/api/store";
+import { live, names, watchNames } from "@/api/store";
 import {
   type Action,
   changedFields,
@@ -18,7 +18,7 @@ import {
   type Values,
 } from "@/lib/action";
 import { actionCount, preference } from "@/lib/hooks";
-import { FieldError } from "@/lib/parse";
+import { FieldError, lines } from "@/lib/parse";
 import { currentProject } from "@/lib/router";
 import { isBelow } from "@/lib/schema";
 import { Bullets, Copyable, Failure } from "@/ui/display";
@@ -102,6 +102,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   const changed = changedFields(fields, values);
   // A review applies only to the input for which it was made.
   const reviewed = useRef(input);
+  const reusedBy = useRef(watchNames());
   // The dialog could not focus a form that it had yet to load.
   useEffect(() => {
     if (reload && onClose) element.current?.querySelector<HTMLElement>("input, select, textarea, summary")?.focus();
@@ -110,7 +111,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
   const [warnedAt, setWarnedAt] = useState<Values>();
   useLayoutEffect(() => {
     const warn = (event: Event) => {
-      if (!Object.keys(input).length || warnedAt === input || busy) return;
+      if (!Object.keys(input).length || warnedAt === input || (busy && !needsReview)) return;
       event.preventDefault();
       setWarnedAt(input);
     };
@@ -131,10 +132,23 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
     return { fieldErrors: notes, error: `Nothing was saved, because this was changed ${author}. Review it again.` };
   }
 
+  /** Fails once if a name in the input has passed to another object since the form was opened. */
+  function checkNames() {
+    for (const field of Object.keys(fields).filter((name) => fields[name].options || changed.includes(name)))
+      for (const name of lines(values[field])) {
+        const kind = reusedBy.current(name, values.project);
+        if (!kind) continue;
+        reusedBy.current = watchNames();
+        throw new FieldError(field, `The name ${name} now belongs to another ${kind}. Check your input.`);
+      }
+  }
+
   async function perform(submission: Submission) {
+    checkNames();
     if (needsReview) {
+      const review = await action.review!(values, submission);
       reviewed.current = input;
-      return setOutcome({ review: await action.review!(values, submission) });
+      return setOutcome({ review });
     }
     const result = (await action.run(values, submission)) ?? undefined;
     actionCount.value++;
@@ -211,7 +225,7 @@ function LoadedForm({ action, onClose, reload }: FormProps & { reload?(): Promis
         )}
         <div class="row end">
           <span class="muted" role="status">
-            {busy ?? (warnedAt === input && "Press Escape again to discard your input.")}
+            {warnedAt === input && (!busy || needsReview) ? "Press Escape again to discard your input." : busy}
           </span>
           {onClose && (
             <button type="button" onClick={onClose}>
