@@ -269,7 +269,7 @@ test("a form notices that a chosen name has passed to another object", async ({ 
   await volume.selectOption("chosen");
   argon("volume", "rename", "chosen", "former");
   argon("volume", "rename", "other", "chosen");
-  await expect(volume.locator('option[value="other"]')).toHaveCount(0);
+  await expect(volume.getByRole("option", { name: "other" })).toHaveCount(0);
   await submit(page, {});
   await expect(page.getByRole("alert")).toContainText("chosen now belongs to another volume");
   for (const name of ["chosen", "former"]) argon("volume", "rm", name, "--yes");

@@ -72,6 +72,10 @@ func planCreation(ctx context.Context, w standard.Write, m *catalogv1.Machine, i
 	if err := cmp.Or(checkNameFree(st, name), checkInitialDisks(st, name, want), checkImages(st, m, want.GetImage())); err != nil {
 		return err
 	}
+	// The dry run of a replacement conflicts with its predecessor's volumes and addresses, which must not hide this error.
+	if _, ok := resource.ByName(&st.Images, want.GetImage()); !ok && want.GetImage() != "" {
+		return resource.NotFound("image", want.GetImage())
+	}
 	m.Spec = nil
 	proto.Merge(m, New(nil, want, want.GetStopped(), w.Env.Now()))
 	if m.Spec.CloudInit, err = nextCloudInit(nil, want.GetCloudInit()); err != nil {
