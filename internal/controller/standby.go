@@ -30,10 +30,14 @@ func (p *Planner) protect(m *catalogv1.Machine) bool {
 		return false // The standby may be about to take over.
 	}
 	blocker := workload.StandbyBlocker(p.st, m)
+	id, last := standby.GetServerId(), m.GetAssignment().GetUnprotected()
 	if standby == nil {
-		return blocker == "" && p.mayRetry(m.GetAssignment().GetUnprotected()) && p.addStandby(m)
+		// The primary cannot tell a failed stream from a lost server, which is no reason to delay the next standby.
+		if id = last.GetServerId(); id == "" || last.GetFailures() == 0 || !p.lost(id) {
+			return blocker == "" && p.mayRetry(last) && p.addStandby(m)
+		}
 	}
-	switch id, server := standby.GetServerId(), p.st.Servers.Get(standby.GetServerId()); {
+	switch server := p.st.Servers.Get(id); {
 	case server == nil || p.lost(id):
 		blocker = fmt.Sprintf("server %s, which held its standby, is lost", p.name(id))
 	case server.GetDrain() != nil || record.LacksRole(server, record.RoleCompute):

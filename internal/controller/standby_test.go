@@ -66,18 +66,43 @@ func TestStandby(t *testing.T) {
 			m.Assignment.Standby = &catalogv1.Standby{Id: "s", ServerId: "c", Epoch: m.GetAssignment().GetEpoch(), Phase: tt.phase}
 		}
 		tt.change(f, m)
-		for _, a := range f.plan(time.Minute) {
-			for _, r := range a.Put {
-				if next, ok := r.(*catalogv1.Machine); ok {
-					m = next
-				}
-			}
-		}
+		m = afterPlan(f, m)
 		a, s := m.GetAssignment(), record.StandbyOf(m)
 		if got := (outcome{a.GetServerId(), s.GetServerId(), a.GetMigration().GetToServerId(), s.GetPhase()}); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v (%s)", name, got, tt.want, a.GetUnprotected().GetReason())
 		}
 	}
+}
+
+func TestOnlyFailedStreamsDelayAStandby(t *testing.T) {
+	for name, cause := range map[string]func(fixture, *catalogv1.Machine){
+		"a takeover":             func(_ fixture, m *catalogv1.Machine) { record.Unprotect(m, "taken over", false, noon) },
+		"the loss of its server": func(f fixture, m *catalogv1.Machine) { fail(m); f.dead("c") },
+	} {
+		f, m := protectedFixture()
+		m.Assignment.Unprotected = &catalogv1.Unprotected{Failures: 20}
+		m.Assignment.Standby = &catalogv1.Standby{ServerId: "c", Epoch: m.GetAssignment().GetEpoch(), Phase: record.StandbyNamed}
+		cause(f, m)
+		for range 2 {
+			m = afterPlan(f, m)
+			f.Machines.Put("m", m)
+		}
+		if record.StandbyOf(m) == nil {
+			t.Errorf("after %s: no standby: %v", name, m.GetAssignment().GetUnprotected())
+		}
+	}
+}
+
+// afterPlan returns the record that a plan writes, or else m.
+func afterPlan(f fixture, m *catalogv1.Machine) *catalogv1.Machine {
+	for _, a := range f.plan(time.Minute) {
+		for _, r := range a.Put {
+			if next, ok := r.(*catalogv1.Machine); ok {
+				m = next
+			}
+		}
+	}
+	return m
 }
 
 func TestProtectionGap(t *testing.T) {

@@ -122,6 +122,9 @@ func (t todo) server(st *catalog.State, id string) {
 	for m := range st.MachinesWithStandbyOn(id) {
 		t.add(catalog.KindMachine, m.GetMeta().GetId())
 	}
+	for m := range st.MachinesUnprotectedBy(id) {
+		t.add(catalog.KindMachine, m.GetMeta().GetId())
+	}
 	for m := range st.InstancesBoundTo(id) {
 		t.machine(st, m.GetMeta().GetId())
 	}

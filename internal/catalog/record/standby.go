@@ -55,10 +55,10 @@ func StandbyHolds(m *catalogv1.Machine) bool {
 // TakingOver reports whether a machine's server must continue the guest from its standby.
 func TakingOver(m *catalogv1.Machine) bool { return StandbyOf(m).GetPhase() == StandbyTakingOver }
 
-// Unprotect removes a machine's standby, if it has one, and records the reason. A failure delays the next standby.
+// Unprotect removes a machine's standby, if it has one, and records the reason. Failures in a row delay the next standby.
 func Unprotect(m *catalogv1.Machine, reason string, failed bool, now time.Time) {
 	s, failures := StandbyOf(m), m.GetAssignment().GetUnprotected().GetFailures()
-	if s.GetPhase() == StandbyValid && now.Sub(s.GetSince().AsTime()) >= stableProtection {
+	if !failed || s.GetPhase() == StandbyValid && now.Sub(s.GetSince().AsTime()) >= stableProtection {
 		failures = 0
 	}
 	if failed {

@@ -19,9 +19,12 @@ const devicesChanging = "its devices are changing"
 func ProtectionGap(st *catalog.State, m *catalogv1.Machine) string {
 	serverID, phase := record.StandbyServer(m), record.StandbyOf(m).GetPhase()
 	name := st.Servers.Get(serverID).GetMeta().GetName()
-	switch {
+	switch last := m.GetAssignment().GetUnprotected(); {
+	case serverID == "" && last.GetFailures() > 1:
+		delayed := fmt.Sprintf("%s; %d attempts in a row have failed, which delays the next one", last.GetReason(), last.GetFailures())
+		return cmp.Or(StandbyBlocker(st, m), delayed)
 	case serverID == "":
-		return cmp.Or(StandbyBlocker(st, m), m.GetAssignment().GetUnprotected().GetReason(), "it has no standby yet")
+		return cmp.Or(StandbyBlocker(st, m), last.GetReason(), "it has no standby yet")
 	case !placement.Alive(st, serverID):
 		return "server " + name + ", which holds its standby, is down"
 	case phase < record.StandbyValid && !record.Running(m):
