@@ -45,8 +45,19 @@ type Job struct {
 	// Urgent lets the job skip the backoff that follows a failed job for the same object. The
 	// backoff still applies if the failed job had the same Step.
 	Urgent bool
+	// Costly makes the backoff grow to a multiple of the time that the failed job has taken.
+	Costly bool
 	Run    func(context.Context) error
 	cancel context.CancelFunc
+}
+
+// backoff returns the pause after a number of consecutive failures, the last of which came after the given time.
+func (j *Job) backoff(failures int, took time.Duration) time.Duration {
+	const growth, maxMultiple = 4, 20
+	if !j.Costly {
+		return Pause(failures)
+	}
+	return max(Pause(failures), took*time.Duration(min(growth*(failures-1), maxMultiple)))
 }
 
 // retry tracks the consecutive failures of a key's jobs and the step that failed last.
@@ -98,10 +109,11 @@ func (rn *Runner) launch(ctx context.Context, key string, j *Job) {
 	ctx, j.cancel = context.WithCancel(ctx)
 	rn.running[key] = j
 	rn.wg.Go(func() {
+		began := rn.env.Now()
 		err := rn.contain(ctx, j.Run)
 		cancelled := ctx.Err() != nil
 		j.cancel()
-		rn.finish(key, j.Step, err, cancelled)
+		rn.finish(key, j, began, err, cancelled)
 	})
 }
 
@@ -129,7 +141,7 @@ func (rn *Runner) contain(ctx context.Context, run func(context.Context) error) 
 }
 
 // finish records a job's result. A failed job is retried with increasing backoff.
-func (rn *Runner) finish(key, step string, err error, cancelled bool) {
+func (rn *Runner) finish(key string, j *Job, began time.Time, err error, cancelled bool) {
 	rn.mu.Lock()
 	defer rn.mu.Unlock()
 	delete(rn.running, key)
@@ -138,13 +150,14 @@ func (rn *Runner) finish(key, step string, err error, cancelled bool) {
 		delete(rn.failed, key)
 	case errors.Is(err, ErrStale):
 		// The step acted on a stale catalog view. Retry shortly, when the view has caught up.
-		rn.failed[key] = retry{step: step, at: rn.env.Now().Add(StaleRetryDelay)}
+		rn.failed[key] = retry{step: j.Step, at: rn.env.Now().Add(StaleRetryDelay)}
 	case !cancelled:
-		r := retry{step: step, failures: rn.failed[key].failures + 1, err: err}
-		r.at = rn.env.Now().Add(Pause(r.failures))
+		r := retry{step: j.Step, failures: rn.failed[key].failures + 1, err: err}
+		now := rn.env.Now()
+		r.at = now.Add(j.backoff(r.failures, now.Sub(began)))
 		rn.failed[key] = r
 		rn.env.Log.Warn("reconcile step failed; retrying", "object", key,
-			"step", fieldlimit.Truncate(step), "failures", r.failures, "err", fieldlimit.Truncate(err.Error()))
+			"step", fieldlimit.Truncate(j.Step), "failures", r.failures, "err", fieldlimit.Truncate(err.Error()))
 	}
 	rn.Wake()
 }

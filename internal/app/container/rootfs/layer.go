@@ -125,7 +125,7 @@ func (u *unpacker) entries(r io.Reader, apply func(*tar.Header, io.Reader) error
 			return readError(err)
 		}
 		if err := apply(h, t); err != nil {
-			return fmt.Errorf("%.200s: %w", h.Name, err)
+			return fmt.Errorf("%.100s: %w", h.Name, err)
 		}
 	}
 }
