@@ -31,11 +31,14 @@ const maxNamed = 20;
 
 /** Applies an action to each machine in turn, and reports the machines for which it failed. */
 function bulk(machines: Live<"machine">[], single: (m: Live<"machine">) => Action, danger?: string): Action {
-  const first = single(machines[0]);
+  const { label, method, project, fields, command } = single(machines[0]); // The other parts concern only one machine.
   return {
-    ...first,
-    title: `${first.label} ${count(machines.length, "machine")}`,
-    immediate: false,
+    label,
+    method,
+    project,
+    fields,
+    command,
+    title: `${label} ${count(machines.length, "machine")}`,
     danger,
     description:
       names(machines.slice(0, maxNamed)).join(", ") +
