@@ -233,6 +233,7 @@ test("servers, disks and join tokens", async ({ page }) => {
   await expect(row(page, "s3")).toContainText("drained");
   await click(page, "Activate", "Actions for s3");
   await performOn(page, "s3", "Edit roles", { compute: "" });
+  await page.reload(); // The next form must not start from the former roles.
   await performOn(page, "s3", "Edit roles", { compute: "on" });
   await link(page, "Join tokens").click();
   await page.getByRole("group", { name: "join tokens" }).locator("tbody button").last().click();

@@ -188,8 +188,12 @@ func (s *saver) cancelSave(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
 	return s.monitor.wait(ctx, func(ctx context.Context) (bool, error) {
-		if m, err := s.monitor.migration(ctx); err != nil || m.finished() {
-			return true, err
+		m, err := s.monitor.migration(ctx)
+		if err != nil {
+			return false, err
+		}
+		if m.finished() {
+			return s.migrator.finalized(ctx)
 		}
 		return false, s.monitor.execute(ctx, "migrate_cancel", nil)
 	})

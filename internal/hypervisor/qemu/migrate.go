@@ -420,10 +420,18 @@ func (mg *migrator) resetMigration(ctx context.Context) error {
 func (mg *migrator) migrationDone(ctx context.Context) (bool, error) {
 	m, err := mg.monitor.migration(ctx)
 	switch {
-	case err != nil || m.Status == "completed":
-		return err == nil, err
+	case err != nil:
+		return false, err
+	case m.Status == "completed":
+		return mg.finalized(ctx)
 	case m.aborted():
 		return false, m.failure()
 	}
 	return false, nil
+}
+
+// finalized reports whether QEMU accepts cont after a migration. It reports the end of the migration a little earlier.
+func (mg *migrator) finalized(ctx context.Context) (bool, error) {
+	status, err := mg.run.status(ctx)
+	return err == nil && status.State != hypervisor.Switchover, err
 }

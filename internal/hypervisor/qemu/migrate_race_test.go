@@ -3,6 +3,7 @@ package qemu
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -53,20 +54,29 @@ func serveScript(conn net.Conn, state monitorState, steps []monitorStep) monitor
 
 // The test replays these races with a scripted QMP server, because in a real QEMU they last only
 // microseconds.
-func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
+func TestGuestResumesDespiteRaces(t *testing.T) {
+	stopSending := (*guest).StopSending
+	save := func(g *guest, ctx context.Context) error {
+		return errors.Join(g.monitor.wait(ctx, g.migrator.migrationDone), g.Resume(ctx))
+	}
+	cancelSave := func(g *guest, ctx context.Context) error { return errors.Join(g.saver.cancelSave(ctx), g.Resume(ctx)) }
+	// lagging returns the steps of a QEMU whose run state has yet to follow the migration's status.
+	lagging := func(status string) []monitorStep {
+		return []monitorStep{{"query-status", monitorState{status, "postmigrate"}}, {"cont", monitorState{status, "running"}}}
+	}
 	for _, tt := range []struct {
 		name  string
+		do    func(*guest, context.Context) error
 		start monitorState
 		steps []monitorStep
 	}{
-		{"cancelled just before pre-switchover", monitorState{"active", "finish-migrate"}, []monitorStep{
+		{"cancelled just before pre-switchover", stopSending, monitorState{"active", "finish-migrate"}, []monitorStep{
 			{"migrate_cancel", monitorState{"cancelling", "finish-migrate"}},
 			{"migrate-continue", monitorState{"cancelled", "running"}},
 		}},
-		{"failure reported before the run state changes", monitorState{"failed", "finish-migrate"}, []monitorStep{
-			{"query-status", monitorState{"failed", "postmigrate"}},
-			{"cont", monitorState{"failed", "running"}},
-		}},
+		{"failure reported before the run state changes", stopSending, monitorState{"failed", "finish-migrate"}, lagging("failed")},
+		{"save reported before the run state changes", save, monitorState{"completed", "finish-migrate"}, lagging("completed")},
+		{"cancellation reported before the run state changes", cancelSave, monitorState{"cancelled", "finish-migrate"}, lagging("cancelled")},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -81,11 +91,11 @@ func TestStopSendingResumesGuestDespiteRaces(t *testing.T) {
 					t.Fatal(err)
 				}
 				g := New(Options{}).newGuest(&monitor{qmp: client, dialling: make(chan struct{}, 1)})
-				err = g.StopSending(ctx)
+				err = tt.do(g, ctx)
 				_ = ours.Close()
 				serving.Wait()
 				if err != nil || final.run != "running" {
-					t.Errorf("StopSending returned %v and left the guest in state %s, want running", err, final.run)
+					t.Errorf("got %v, and a guest in the state %s, want running", err, final.run)
 				}
 			})
 		})

@@ -198,11 +198,7 @@ func (t *tracker) saveDevices(ctx context.Context, stream io.Reader) ([]byte, er
 // awaitSaved waits until QEMU accepts cont, which it usually does as soon as it has closed the stream.
 func (t *tracker) awaitSaved(ctx context.Context) error {
 	for pause := firstFinalizePause; ; pause = min(2*pause, maxFinalizePause) {
-		done, err := t.guest.migrator.migrationDone(ctx)
-		if err != nil {
-			return err
-		}
-		if status, err := t.guest.run.status(ctx); err != nil || done && status.State != hypervisor.Switchover {
+		if done, err := t.guest.migrator.migrationDone(ctx); done || err != nil {
 			return err
 		}
 		time.Sleep(pause)
