@@ -18,6 +18,7 @@ import {
   fact,
   link,
   logInAsAdmin,
+  openMenu,
   password,
   perform,
   performOn,
@@ -40,7 +41,7 @@ async function openMachine(page: Page, name: string, ...flags: string[]) {
 
 /** Starts an action that has no dialog, and waits until the server has accepted it. */
 async function click(page: Page, label: string, menu?: string) {
-  if (menu) await button(page, menu).click();
+  if (menu) await openMenu(button(page, menu));
   await button(page, label).click();
   await expect(page.getByText(`Accepted. ${label}`).last()).toBeVisible();
 }
@@ -101,7 +102,7 @@ test("a machine is changed, exported and imported", async ({ page }) => {
   await perform(page, "Edit", { Firmware: "bios" });
   await link(page, "Snapshots").click();
   await perform(page, "Take snapshot", { Name: "first" });
-  await button(page, "Actions for first").click();
+  await openMenu(button(page, "Actions for first"));
   await perform(page, "Roll back");
   await performOn(page, "first", "Remove");
   await link(page, "Disks").click();
@@ -111,7 +112,7 @@ test("a machine is changed, exported and imported", async ({ page }) => {
   execFileSync("xorrisofs", ["-quiet", "-o", scratch("cd.iso"), "public"]);
   argon("image", "import", "cd", scratch("cd.iso"));
   await perform(page, "Insert CD", { "ISO image": "cd" });
-  await page.getByRole("button", { name: /^Actions for .*cd/ }).click();
+  await openMenu(page.getByRole("button", { name: /^Actions for .*cd/ }));
   await perform(page, "Eject");
   await performOn(page, "", "Convert to template");
   await perform(page, "Clone", { Name: "child" });
@@ -236,7 +237,7 @@ test("servers, disks and join tokens", async ({ page }) => {
   await page.reload(); // The next form must not start from the former roles.
   await performOn(page, "s3", "Edit roles", { compute: "on" });
   await link(page, "Join tokens").click();
-  await page.getByRole("group", { name: "join tokens" }).locator("tbody button").last().click();
+  await openMenu(page.getByRole("group", { name: "join tokens" }).locator("tbody button").last());
   await perform(page, "Remove");
   await link(page, "Rebalancing").click();
   await perform(page, "Rebalance now");

@@ -13,6 +13,7 @@ import {
   link,
   logInAsAdmin,
   markup,
+  openMenu,
   password,
   perform,
   performOn,
@@ -21,8 +22,6 @@ import {
   submit,
   test,
 } from "./fixtures";
-
-const openMenu = (page: Page, name: string) => button(page, `Actions for ${name}`).click();
 
 async function expectSuccess(page: Page) {
   await expect(page.locator(".page-header .badge")).toHaveText(/succeeded|failed/);
@@ -39,11 +38,11 @@ test("a target needs a saved key, which opens the repository again", async ({ pa
   await expect(page.locator("dialog input:invalid")).toHaveAccessibleName(/I have saved/);
   await inspect(page, "add-target");
   await submit(page, { "I have saved the key outside this cluster": "on" });
-  await openMenu(page, "offsite");
+  await openMenu(button(page, "Actions for offsite"));
   await perform(page, "Remove");
   await expect(row(page, "offsite")).toHaveCount(0);
   await perform(page, "Add target", { ...location, "Open an existing repository": "on", "Recovery key": key.trim() });
-  await openMenu(page, "offsite");
+  await openMenu(button(page, "Actions for offsite"));
   await perform(page, "Edit", { default: "on" });
   await expect(row(page, "offsite")).toContainText("default");
 });
@@ -54,11 +53,11 @@ test("a policy covers a volume, which is recovered", async ({ page }) => {
   await expect(row(page, "volume/data")).toBeVisible();
   await perform(page, "Create policy", { Name: "nightly", Target: "offsite", "Keep daily": "7" });
   await expect(row(page, "volume/data")).toHaveCount(0);
-  await openMenu(page, "nightly");
+  await openMenu(button(page, "Actions for nightly"));
   await perform(page, "Edit", { "Keep weekly": "4" });
   await expect(row(page, "nightly")).toContainText("7 daily, 4 weekly");
   await inspect(page, "policies");
-  await openMenu(page, "nightly");
+  await openMenu(button(page, "Actions for nightly"));
   await perform(page, "Run now");
   await expect(row(page, "succeeded")).toHaveCount(2);
 
@@ -79,11 +78,11 @@ test("a policy covers a volume, which is recovered", async ({ page }) => {
   await inspect(page, "job");
 
   await page.goto("/backups/policies");
-  await openMenu(page, "nightly");
+  await openMenu(button(page, "Actions for nightly"));
   await perform(page, "Remove");
   for (const label of ["Verify", "Prune"]) {
     await page.goto("/backups/targets");
-    await openMenu(page, "offsite");
+    await openMenu(button(page, "Actions for offsite"));
     await perform(page, label);
     await expectSuccess(page);
   }
@@ -114,7 +113,7 @@ test("a project admin cancels, makes, restores, browses and removes a backup", a
   await expect(button(page, "etc/")).toBeVisible();
   await inspect(page, "files");
   await button(page, "etc/").click();
-  await openMenu(page, "motd");
+  await openMenu(button(page, "Actions for motd"));
   expect(readFileSync(await downloaded(page, () => perform(page, "Download")), "utf8")).toBe("hello");
   await perform(page, "Remove");
   await expect(page).toHaveURL("/backups");

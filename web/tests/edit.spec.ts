@@ -17,6 +17,7 @@ import {
   inspect,
   link,
   logInAsAdmin,
+  openMenu,
   perform,
   performOn,
   review,
@@ -315,7 +316,7 @@ test("a form follows the rename of its resource, and notices that of a reference
   argon("volume", "create", "first", "--size", "16MiB", "--replicas", "1");
   argon("machine", "create", "early", "--volume", "first", "--stopped");
   await page.goto("/machines");
-  await button(page, "Actions for early").click();
+  await openMenu(button(page, "Actions for early"));
   await button(page, "Edit").click();
   await fill(page, { vCPUs: "2" });
   argon("machine", "rename", "early", "late");
@@ -362,7 +363,7 @@ test("an open dialog does not act on another resource with the same name", async
     ["Edit", { Size: "32MiB" }],
   ] as const) {
     await expect(row(page, "data")).toContainText("16 MiB");
-    await button(page, "Actions for data").click();
+    await openMenu(button(page, "Actions for data"));
     await button(page, label).click();
     await fill(page, input);
     await page.locator("dialog form").waitFor();

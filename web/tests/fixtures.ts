@@ -129,9 +129,15 @@ export async function perform(page: Page, label: string, input: Input = {}) {
   return result.join();
 }
 
+/** Waits for the menu's items, which can have the same labels as the page's own buttons. */
+export async function openMenu(opener: Locator) {
+  await opener.click();
+  await opener.page().locator(".menu:popover-open button").first().waitFor();
+}
+
 /** Is like perform, for an action in the menu of a row. Without a row, it uses the menu of the page. */
 export async function performOn(page: Page, name: string, label: string, input: Input = {}) {
-  await button(page, name ? `Actions for ${name}` : "More actions").click();
+  await openMenu(button(page, name ? `Actions for ${name}` : "More actions"));
   return perform(page, label, input);
 }
 

@@ -1,7 +1,7 @@
 // These tests need a cluster whose upgrade is unfinished, and whose catalog was restored from an old backup.
 
 import { expect } from "@playwright/test";
-import { argon, button, logInAsAdmin, perform, performOn, row, setting, test } from "./fixtures";
+import { argon, button, logInAsAdmin, openMenu, perform, performOn, row, setting, test } from "./fixtures";
 
 test.beforeEach(({ page }) => logInAsAdmin(page));
 
@@ -13,7 +13,7 @@ test("an upgrade is finished", async ({ page }) => {
 
 test("an orphaned volume is adopted", async ({ page }) => {
   await page.goto("/storage/orphans");
-  await page.getByRole("button", { name: /^Actions for / }).click();
+  await openMenu(page.getByRole("button", { name: /^Actions for / }));
   await perform(page, "Adopt", { Name: "found" });
   await page.goto("/storage");
   await expect(row(page, "found")).toContainText("16 MiB");

@@ -2,16 +2,17 @@ import { expect, type Page } from "@playwright/test";
 import {
   argon,
   button,
+  dev,
   expectAccessible,
-  fill,
   expectInertMarkup,
   expectState,
   fact,
-  dev,
+  fill,
   inspect,
   link,
   logInAsAdmin,
   markup,
+  openMenu,
   perform,
   row,
   setting,
@@ -142,7 +143,7 @@ test("removing a volume lists its snapshots first", async ({ page }) => {
   await link(page, "scratch").click();
   await perform(page, "Edit", { Size: "32MiB" });
   await perform(page, "Take snapshot", { Name: "monday" });
-  await button(page, "More actions").click();
+  await openMenu(button(page, "More actions"));
   await button(page, "Remove").click();
   await submit(page);
   await expect(page.getByRole("alert")).toContainText("scratch/monday");
@@ -165,7 +166,7 @@ test("the storage page covers encryption, checksum errors and orphans", async ({
 test("manage projects, users and roles", async ({ page }) => {
   await page.goto("/access");
   await perform(page, "Create project", { Name: "shop", vCPUs: "8" });
-  await button(page, "Actions for shop").click();
+  await openMenu(button(page, "Actions for shop"));
   await perform(page, "Edit", { Storage: "1GiB", emulation: "on" });
   await link(page, "Groups").click();
   await perform(page, "Create group", { Name: "developers" });
@@ -173,7 +174,7 @@ test("manage projects, users and roles", async ({ page }) => {
   await perform(page, "Grant role", { "Grant to": "group", Name: "developers", Role: "editor", Project: "shop" });
   await link(page, "Users").click();
   await perform(page, "Create user", { Name: "alice" });
-  await button(page, "Actions for alice").click();
+  await openMenu(button(page, "Actions for alice"));
   await perform(page, "Edit", { developers: "on" });
   await expect(row(page, "alice")).toContainText("editor of shop");
   await page.goto("/storage?project=shop");
