@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -18,6 +19,11 @@ func TestFailoverTarget(t *testing.T) {
 	c.prints("server set s1 --roles vote,store", "")
 	for _, name := range []string{"s2", "s3", "s4"} {
 		c.prints("server set "+name+" --roles compute", "")
+	}
+	for _, s := range c.Servers()[1:] { // While two voters are left, the loss of either would cost the quorum.
+		awaitLiveServer(c.Cluster, s.Name, "has no vote", func(s *argonv1.Server) bool {
+			return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_CLIENT
+		})
 	}
 	unpackedOn := func(not string) (server string) {
 		c.Eventually("a server other than "+not+" has unpacked the image", func() bool {
