@@ -32,7 +32,7 @@ func (p *Planner) protect(m *catalogv1.Machine) bool {
 	blocker := workload.StandbyBlocker(p.st, m)
 	id, last := standby.GetServerId(), m.GetAssignment().GetUnprotected()
 	if standby == nil {
-		// The primary cannot tell a failed stream from a lost server, which is no reason to delay the next standby.
+		// The primary counts the loss of the standby's server as a failed stream, but that must not delay the next standby.
 		if id = last.GetServerId(); id == "" || last.GetFailures() == 0 || !p.lost(id) {
 			return blocker == "" && p.mayRetry(last) && p.addStandby(m)
 		}

@@ -98,7 +98,7 @@ func readTar(f io.ReaderAt, size int64) (map[string]section, error) {
 		case len(files) == maxOVAEntries:
 			return nil, notImagef("the OVA contains more than %d files", maxOVAEntries)
 		case h.Typeflag == tar.TypeDir:
-			return nil, notImagef("the archive has the directory %.60q, so it is no OVA: for a root file system, use the format app", h.Name)
+			return nil, notImagef("the archive has the directory %.60q, so it is not an OVA: for a root file system, use the format app", h.Name)
 		case h.Typeflag != tar.TypeReg || isSparse(h):
 			return nil, notImagef("OVA member %.60q is not a regular file", h.Name)
 		case name == "" || name != path.Base(name) || name == ".." || strings.ContainsAny(name, "\\\x00"):

@@ -51,7 +51,7 @@ type Job struct {
 	cancel context.CancelFunc
 }
 
-// backoff returns the pause after a number of consecutive failures, the last of which came after the given time.
+// backoff returns the pause after consecutive failures. took is the duration of the last attempt.
 func (j *Job) backoff(failures int, took time.Duration) time.Duration {
 	const growth, maxMultiple = 4, 20
 	if !j.Costly {

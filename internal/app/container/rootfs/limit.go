@@ -38,7 +38,7 @@ const (
 	pathOverhead = 128
 	// An image may look up freeLookups path components, and lookupsPerFile more for each of its files.
 	freeLookups, lookupsPerFile = 1 << 18, 1000
-	// walksPerFile is about the number of operations that create a file, each of which walks the file's path.
+	// walksPerFile is about the number of path walks that the creation of a file takes.
 	walksPerFile = 10
 	// maxZstdWindow limits the decoder's memory. It is the zstd tool's default limit.
 	maxZstdWindow = 128 << 20
