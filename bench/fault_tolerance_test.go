@@ -15,7 +15,12 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
-const databaseIP = "10.91.0.50"
+const (
+	databaseIP = "10.91.0.50"
+	// rewriteMemory writes 256 MB, which is most of the guest's free memory. The call of random keeps PostgreSQL from folding
+	// the result into a constant, whose copies would exhaust the memory.
+	rewriteMemory = "SELECT octet_length(repeat(repeat('x', 65536), 4096 + 0 * random()::int))"
+)
 
 // databaseGuest is a Debian machine with one connection to its PostgreSQL.
 type databaseGuest struct {
@@ -90,7 +95,7 @@ func BenchmarkFaultTolerance(b *testing.B) {
 			b.Logf("| %s | query %v | CPU-bound %v | 256 MB written %v | pgbench with 1 and 8 clients %.1f, %.1f | %s |", policy,
 				g.time(101, "SELECT 1").Round(100*time.Microsecond),
 				g.time(3, "DO $$ BEGIN FOR i IN 1..1000000 LOOP EXIT WHEN i < 0; END LOOP; END $$").Round(time.Millisecond),
-				g.time(3, "SELECT octet_length(repeat(repeat('x', 65536), 4096))").Round(time.Millisecond),
+				g.time(3, rewriteMemory).Round(time.Millisecond),
 				g.pgbench("--time 6 --builtin simple-update"), g.pgbench("--time 6 --builtin simple-update --client 8"), idle)
 		}
 	}
