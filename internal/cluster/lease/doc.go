@@ -3,6 +3,5 @@
 //
 // Holder renews the lease and reports its deadline. Gate reports whether the server may act on its
 // view of the catalog. Election ties leadership to the lease. Expirer ends the leases of failed servers
-// promptly. The caller is responsible for
-// stopping workloads at the deadline.
+// promptly. The caller is responsible for stopping workloads at the deadline.
 package lease

@@ -76,10 +76,10 @@ func (e *Expirer) lead(ctx context.Context, leader *etcd.Leadership) {
 	e.report(ctx, err)
 	outdated, err := outdatedLeases(ctx, leader.KV)
 	e.report(ctx, err)
+	if wasWorking && len(outdated) > 0 {
+		e.predecessor.Store(&predecessor{outdated[len(outdated)-1].serverID, time.Now()})
+	}
 	for _, l := range outdated {
-		if wasWorking {
-			e.predecessor.Store(&predecessor{l.serverID, time.Now()})
-		}
 		waits.Go(func() { e.report(ctx, endAfterTTL(ctx, leader.Server, l)) })
 	}
 	e.revokeExpired(ctx, leader)

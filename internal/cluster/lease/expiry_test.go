@@ -1,9 +1,14 @@
 package lease
 
 import (
+	"context"
+	"slices"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"pgregory.net/rapid"
 )
 
@@ -40,5 +45,31 @@ func TestOnlyAnExpiredLeaseIsProvenExpired(t *testing.T) {
 	})
 	if proofs == 0 {
 		t.Error("no lease was proven expired")
+	}
+}
+
+// fixedKV answers every read with the same response.
+type fixedKV struct {
+	clientv3.KV
+	response *clientv3.GetResponse
+}
+
+func (kv fixedKV) Get(context.Context, string, ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	return kv.response, nil
+}
+
+// etcd returns the keys in the order of their lease IDs, which says nothing about the server that led last.
+func TestLatestLeaderIsLastAmongOutdatedLeases(t *testing.T) {
+	res := &clientv3.GetResponse{Header: &etcdserverpb.ResponseHeader{RaftTerm: 11}}
+	for _, key := range [][2]string{{"1/latest", "10"}, {"2/current", "11"}, {"3/released", "0"}, {"4/earlier", "9"}} {
+		res.Kvs = append(res.Kvs, &mvccpb.KeyValue{Key: []byte(termPrefix + key[0]), Value: []byte(key[1])})
+	}
+	leases, err := outdatedLeases(t.Context(), fixedKV{response: res})
+	var got []string
+	for _, l := range leases {
+		got = append(got, l.serverID)
+	}
+	if want := []string{"earlier", "latest"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 }

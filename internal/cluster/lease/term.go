@@ -1,10 +1,12 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -128,11 +130,13 @@ func (b *termBinding) release(ctx context.Context) error {
 type outdatedLease struct {
 	id       clientv3.LeaseID
 	serverID string
+	term     uint64
 	// unchanged holds while the lease is still bound to that term.
 	unchanged clientv3.Cmp
 }
 
-// outdatedLeases returns the leases whose terms had ended when it read them.
+// outdatedLeases returns the leases whose terms had ended when it read them, oldest term first. There can be several,
+// because every election extends the leases that earlier leaders have left behind.
 func outdatedLeases(ctx context.Context, kv clientv3.KV) (leases []outdatedLease, _ error) {
 	res, err := kv.Get(ctx, termPrefix, clientv3.WithPrefix())
 	if err != nil {
@@ -142,9 +146,10 @@ func outdatedLeases(ctx context.Context, kv clientv3.KV) (leases []outdatedLease
 		key := string(kv.Key)
 		if term, _ := strconv.ParseUint(string(kv.Value), 10, 64); term != 0 && term < res.Header.RaftTerm {
 			unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", kv.ModRevision)
-			leases = append(leases, outdatedLease{clientv3.LeaseID(kv.Lease), path.Base(key), unchanged})
+			leases = append(leases, outdatedLease{clientv3.LeaseID(kv.Lease), path.Base(key), term, unchanged})
 		}
 	}
+	slices.SortFunc(leases, func(a, b outdatedLease) int { return cmp.Compare(a.term, b.term) })
 	return leases, nil
 }
 
