@@ -147,9 +147,13 @@ func TestKVMFaults(t *testing.T) {
 // and keeps state in the kernel.
 func TestKVMFaultTolerance(t *testing.T) {
 	k := newKVMCluster(t)
-	k.argon("network", "create", "inside")
-	w := k.createGuest("--network", "inside", "--publish", "8009:"+counter.TallyPort)
-	tally := k.StartTally(net.JoinHostPort(k.S(1).Address, "8009"))
+	for _, h := range k.hosts {
+		h.Run("ip link add br0 address $(cat /sys/class/net/eth0/address) up type bridge && ip address flush eth0 && " +
+			"ip link set eth0 master br0 && ip address add " + h.Address + "/24 dev br0")
+	}
+	w := k.createGuest()
+	k.addFloatingIP()
+	tally := k.StartTally(net.JoinHostPort(nestedFloatingIP, counter.TallyPort))
 	k.argon("machine", "set", "web", "--on-failure", "continue")
 	k.Protected(k.S(1), "web")
 	tally.WaitForProgress()

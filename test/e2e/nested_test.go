@@ -87,3 +87,12 @@ func awaitBoot(c *harness.Cluster, w *harness.Watcher, boot int) {
 		return len(boots) == boot && w.Highest() > from+5
 	})
 }
+
+// nestedFloatingIP is on the cluster's main network, which is where br0 leads on an emulated host.
+const nestedFloatingIP = "10.90.0.50"
+
+// addFloatingIP assigns nestedFloatingIP to the machine.
+func (n *nestedCluster) addFloatingIP() {
+	n.argon("network", "create", "office", "--bridge", "br0")
+	n.argon("floating-ip", "create", "site", "--network", "office", "--ip", nestedFloatingIP, "--to", "web")
+}

@@ -133,14 +133,10 @@ func (x *xenCluster) rebalance(w *harness.Watcher) {
 	x.argon("machine", "rm", "neighbor", "--force", "--yes")
 }
 
-// xenFloatingIP is on the cluster's main network, which is where br0 leads on an emulated host.
-const xenFloatingIP = "10.90.0.50"
-
 func (x *xenCluster) createGuest(mode string) *harness.Watcher {
 	x.argon("machine", "create", "web", "--image", "guest", "--hypervisor", "xen", "--xen-mode", mode, "--memory", "160MiB",
 		"--replicas", "3", "--publish", "8080:80")
-	x.argon("network", "create", "office", "--bridge", "br0")
-	x.argon("floating-ip", "create", "site", "--network", "office", "--ip", xenFloatingIP, "--to", "web")
+	x.addFloatingIP()
 	w := x.Watch(8080, x.S(1))
 	awaitBoot(x.Cluster, w, 1)
 	return w
@@ -152,7 +148,7 @@ func (x *xenCluster) migrate(w *harness.Watcher, times int) {
 	x.Console(x.S(1), "web").StartEchoServer()
 	var conn net.Conn
 	x.Eventually("the floating IP reaches the guest", func() bool {
-		conn, _ = x.DialContext(x.T.Context(), "tcp", net.JoinHostPort(xenFloatingIP, "7"))
+		conn, _ = x.DialContext(x.T.Context(), "tcp", net.JoinHostPort(nestedFloatingIP, "7"))
 		return conn != nil
 	})
 	defer conn.Close()
