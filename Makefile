@@ -8,7 +8,11 @@ SHELL   := /bin/bash
 ifeq ($(filter help clean needs-%,$(or $(MAKECMDGOALS),help)),)
 export PATH := $(or $(shell scripts/go.sh),$(error no Go))$(if $(PATH),:)$(PATH)
 endif
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null)
+RELEASE := 0.1.0
+# Every commit has its own version, because servers compare versions during an upgrade. Debian sorts it after the release.
+VERSION := $(RELEASE)$(shell TZ=UTC0 git log -1 --format=+git%cd --date=format-local:%Y%m%d%H%M 2>/dev/null \
+	| tr -d '\n' && git describe --always --exclude '*' --dirty=.dirty 2>/dev/null | sed 's/^/./')
+ARCHITECTURES := amd64 arm64
 LDFLAGS := -s -w -X main.version=$(VERSION)
 # Use the same flags in every step so that all steps share the build cache. The linker would discard
 # the debug information.
@@ -90,10 +94,21 @@ terraform-docs: terraform $(OPENTOFU) ## Generate the provider's reference in te
 	terraform/docs.sh $(abspath $(OPENTOFU) bin)
 
 .PHONY: deb
-deb: deb-amd64 deb-arm64 ## Build bin/argon_amd64.deb and bin/argon_arm64.deb
+deb: $(ARCHITECTURES:%=deb-%) ## Build bin/argon_amd64.deb and bin/argon_arm64.deb
 
 deb-%: build cross-%
-	@scripts/deb.sh '$(VERSION)' $*
+	scripts/release/deb.sh '$(VERSION)' $*
+
+.PHONY: release
+release: ## Build the binaries, packages, SBOMs and checksums of a release in dist/
+	@[ -z "$$(git status --porcelain)" ] || { echo "release: commit or remove the changes in this tree" >&2; exit 1; }
+	@scripts/need.sh jq=jq
+	$(MAKE) deb VERSION=$(RELEASE)
+	scripts/release/dist.sh $(RELEASE) $(ARCHITECTURES)
+
+.PHONY: vulncheck
+vulncheck: ## Check the Go dependencies for known vulnerabilities (needs internet access)
+	check=$$($(GO) tool -n -modfile=tools/release/go.mod govulncheck) && $$check ./... && $$check -C terraform ./...
 
 # cross-ARCH builds build/ARCH/argon. An overlay replaces the embedded helpers, which are for this host.
 cross-%: within
@@ -305,4 +320,4 @@ proto-check: ## Lint the API, and check for breaking changes and stale generated
 
 .PHONY: clean
 clean: ## Remove build outputs
-	rm -rf bin build internal/app/container/helpers/{shim,setup} internal/{image/bootdisk,cli/burnin}/program
+	rm -rf bin build dist internal/app/container/helpers/{shim,setup} internal/{image/bootdisk,cli/burnin}/program

@@ -18,6 +18,9 @@ import (
 	"github.com/argon-cluster/argon/test/harness"
 )
 
+// daemonPID is a shell command that prints the PID of a server's daemon.
+const daemonPID = "pgrep -f role=[d]aemon"
+
 // kvmCluster has a server that only votes (s1), and two emulated Debian 13 servers whose guests run under KVM.
 type kvmCluster struct{ nestedCluster }
 
@@ -120,6 +123,38 @@ func TestKVMRestarts(t *testing.T) {
 	k.home()
 }
 
+// TestKVMPackage upgrades, removes and reinstalls the Debian package on the server of a guest. dpkg treats the
+// installation of the same version as an upgrade.
+func TestKVMPackage(t *testing.T) {
+	const install, guestPID = "dpkg --force-unsafe-io --install /data/argon.deb", "pgrep qemu-system"
+	k := newKVMCluster(t)
+	w := k.createGuest()
+	home, _ := k.home()
+	daemon, guest := home.Run(daemonPID), home.Run(guestPID)
+	home.Run(install)
+	home.Run("until " + daemonPID + " | grep -vx " + daemon + "; do sleep 1; done")
+	awaitBoot(k.Cluster, w, 1)
+	if got := home.Run(guestPID + " --oldest"); got != guest {
+		t.Errorf("the upgrade changed QEMU's PID from %s to %s", guest, got)
+	}
+
+	k.Healthy(k.S(1), "web")
+	const listReplicas = "ls /var/lib/argon/volumes"
+	replicas := home.Run(listReplicas)
+	home.Run("dpkg --purge argon && ! pgrep argon && ! test -e /usr/bin/argon")
+	k.Running(k.S(1), "web", home.Name)
+	awaitBoot(k.Cluster, w, 1)
+	if got := home.Run(listReplicas); got != replicas || got == "" {
+		t.Errorf("the removal changed the replicas from %q to %q", replicas, got)
+	}
+
+	home.Run(install)
+	k.awaitKVM(home)
+	k.Healthy(k.S(1), "web")
+	k.MigrateTo(k.S(1), "web", home.Name)
+	awaitBoot(k.Cluster, w, 1)
+}
+
 // TestKVMFaults makes a guest's server fail. No write may be lost, and the guest must keep using KVM.
 func TestKVMFaults(t *testing.T) {
 	k := newKVMCluster(t)
@@ -167,7 +202,6 @@ func TestKVMFaultTolerance(t *testing.T) {
 
 // exhaustMemory fills a server's memory until the kernel kills QEMU. The daemon must outrank its guests.
 func (k *kvmCluster) exhaustMemory(h *harness.EmulatedHost) {
-	const daemonPID = "pgrep -f role=[d]aemon"
 	daemon := h.Run(daemonPID)
 	group := "/sys/fs/cgroup" + h.Run("cut -d: -f3 /proc/"+daemon+"/cgroup")
 	if got := h.Run("cat " + group + "/cpu.weight"); got != "1000" {

@@ -83,7 +83,7 @@ func CrossBinary(t testing.TB, architecture string) string {
 func Package(t testing.TB) string {
 	t.Helper()
 	path := filepath.Join(Root(t), "bin", "argon_amd64.deb")
-	if err := Make(path, exec.Command("make", "-C", Root(t), "deb-amd64", "DPKG_DEB_COMPRESSOR_TYPE=none")); err != nil {
+	if err := Make(path, exec.Command("make", "-C", Root(t), "deb-amd64", "COMPRESSION=none")); err != nil {
 		t.Fatal(err)
 	}
 	return path

@@ -80,6 +80,7 @@ var Long = []string{
 	"TestWebScenario", "TestWebActions", "TestWebScale", "TestWebCompose", "TestWebBackups", "TestWebRecovery", "TestWebStorage",
 	// These tests run guests under KVM, in two emulated Debian 13 servers.
 	"TestKVMMigration", "TestKVMRestarts", "TestKVMFaults", "TestKVMHardware", "TestKVMBurnIn", "TestKVMFaultTolerance",
+	"TestKVMPackage",
 	"TestEncryptionAtRest", "TestEncryptedOSD", "TestEncryptedStore",
 	// This test boots a distribution kernel several times.
 	"TestBurnIn",

@@ -1,5 +1,5 @@
 // Package install sets up a host to run a server. It installs the binary, the systemd unit, QEMU
-// and the kernel settings, as the Debian package does (scripts/deb.sh).
+// and the kernel settings, as the Debian package does (scripts/release).
 //
 // The package only writes files, installs packages and starts units. It knows nothing about
 // clusters; internal/cli creates or joins one once the server is running.
