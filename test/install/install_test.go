@@ -1,43 +1,66 @@
 // Package install_test runs the commands of the getting-started guide on fresh Debian servers. The
-// scenario ends with a machine that survives a server failure.
+// scenario ends with a machine and a web page that survive a server failure.
 //
 // The package contains that one scenario and the simulated hosts, which run systemd in namespaces.
 // Tests of an installed cluster belong in test/e2e.
 package install_test
 
 import (
+	"archive/tar"
+	"bytes"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/static"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
 
 	"github.com/argon-cluster/argon/internal/host/install"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
 // maxGuideCommands is the maximum number of commands that the getting-started guide may need to get
-// from freshly installed servers to the first machine.
-const maxGuideCommands = 8
+// from freshly installed servers to the first machine. One of them opens the console.
+const maxGuideCommands = 9
 
 // step is a command from the guide and the server that it runs on.
 type step struct{ host, line string }
 
-var prompt = regexp.MustCompile(`^    (s1|s2|w)# +(.*)$`)
+func (s step) createsMachine() bool { return strings.Contains(s.line, "machine create") }
 
-// guideSteps returns the commands in docs/getting-started.md.
-func guideSteps(t *testing.T) []step {
+// The guide's instructions that are not commands.
+const powerOff, saveCompose = "Cut the power", "Save this file"
+
+var (
+	prompt      = regexp.MustCompile(`^ *(s1|s2|w)# +(.*)$`)
+	instruction = regexp.MustCompile(`^\d\. (` + powerOff + `|` + saveCompose + `)`)
+	yamlBlock   = regexp.MustCompile("(?s)```yaml\n(.*?)```")
+)
+
+// readGuide returns the steps and the Compose file in docs/getting-started.md.
+func readGuide(t *testing.T) (steps []step, compose string) {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/getting-started.md")
 	must(t, err)
-	var steps []step
-	for _, line := range strings.Split(strings.ReplaceAll(string(page), "\\\n", " "), "\n") {
+	for line := range strings.SplitSeq(strings.ReplaceAll(string(page), "\\\n", " "), "\n") {
 		if m := prompt.FindStringSubmatch(line); m != nil {
 			steps = append(steps, step{m[1], m[2]})
+		} else if m := instruction.FindStringSubmatch(line); m != nil {
+			steps = append(steps, step{"s1", m[1]})
 		}
 	}
-	return steps
+	return steps, yamlBlock.FindStringSubmatch(string(page))[1]
 }
 
 // goEnvironment lets a host share the test machine's Go module and build caches.
@@ -68,15 +91,14 @@ func shareGo(t *testing.T, h *host) {
 }
 
 // TestGuide follows the guide, in order, on three fresh Debian servers with nothing else installed.
-// It then powers off the server that runs the machine.
 func TestGuide(t *testing.T) {
 	harness.NeedRoot(t)
 	if testing.Short() {
 		t.Skip("builds a Debian root file system and installs on three hosts")
 	}
-	steps := guideSteps(t)
-	if len(steps) == 0 || len(steps) > maxGuideCommands {
-		t.Fatalf("the guide has %d commands, want 1 to %d: %q", len(steps), maxGuideCommands, steps)
+	steps, compose := readGuide(t)
+	if n := 1 + slices.IndexFunc(steps, step.createsMachine); n == 0 || n > maxGuideCommands {
+		t.Fatalf("the guide needs %d commands for a machine, want 1 to %d: %q", n, maxGuideCommands, steps)
 	}
 	base := filepath.Join(harness.Root(t), "build", "root")
 	if err := harness.Make(base, exec.CommandContext(t.Context(), "./root.sh", base)); err != nil {
@@ -101,8 +123,9 @@ func TestGuide(t *testing.T) {
 	installed := first.upper
 	first.unmount()
 
-	g := &guideRunner{t: t, hosts: map[string]*host{}, net: newNetwork(t)}
-	for name, address := range map[string]string{"s1": "10.77.0.1", "s2": "10.77.0.2", "w": "10.77.0.3"} {
+	g := &guideRunner{t: t, hosts: map[string]*host{}, net: newNetwork(t), compose: compose}
+	nas := t.TempDir()
+	for name, address := range map[string]string{"s1": "10.0.0.1", "s2": "10.0.0.2", "w": "10.0.0.3"} {
 		h := newHost(t, name, installed, base)
 		if name != "s1" {
 			h.remove(install.Files...)
@@ -110,14 +133,14 @@ func TestGuide(t *testing.T) {
 		if name == "w" { // a witness needs no QEMU, and this host cannot download it
 			h.remove("/usr/bin/qemu-system-x86_64", "/usr/bin/qemu-img")
 		}
+		h.bind(nas, "/mnt/nas")
 		h.boot(g.net, address)
 		g.hosts[name] = h
 	}
 	for _, s := range steps {
 		g.follow(s)
 	}
-	survivor := g.checkFailover()
-	checkUninstall(t, survivor)
+	checkUninstall(t, g.hosts["s2"])
 }
 
 // installOffline installs Argon on a simulated host that is powered off. The installation must add
@@ -182,10 +205,52 @@ type guideRunner struct {
 	hosts map[string]*host
 	net   *network
 	join  string // the join command that `argon token create` printed
+	// compose is the guide's Compose file, and request is its command that requests a page from that project.
+	compose string
+	request step
 }
 
-// follow runs one command.
+// follow performs one step.
 func (g *guideRunner) follow(s step) {
+	g.t.Helper()
+	switch s.line {
+	case powerOff:
+		g.checkFailover()
+	case saveCompose:
+		g.hosts[s.host].write("/root/compose.yaml", g.compose)
+		g.importWebServer(g.hosts[s.host])
+	default:
+		g.run(s)
+	}
+}
+
+// importWebServer gives the cluster an image with the name in the Compose file, because the hosts cannot reach a registry.
+func (g *guideRunner) importWebServer(h *host) {
+	tag, err := name.NewTag(regexp.MustCompile(`image: (\S+)`).FindStringSubmatch(g.compose)[1])
+	must(g.t, err)
+	busybox, err := os.ReadFile("/bin/busybox")
+	must(g.t, err)
+	var files bytes.Buffer
+	archive := tar.NewWriter(&files)
+	must(g.t, archive.AddFS(fstest.MapFS{
+		"busybox": {Data: busybox, Mode: 0o755}, "index.html": {Data: []byte(webPage), Mode: 0o644},
+	}))
+	must(g.t, archive.Close())
+	image, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{
+		OS: "linux", Architecture: runtime.GOARCH, Config: v1.Config{Cmd: []string{"/busybox", "httpd", "-f"}},
+	})
+	must(g.t, err)
+	image, err = mutate.AppendLayers(image, static.NewLayer(files.Bytes(), types.DockerUncompressedLayer))
+	must(g.t, err)
+	must(g.t, tarball.WriteToFile(filepath.Join(h.root, "root/web.tar"), tag, image))
+	h.sh("argon image import server web.tar")
+}
+
+// webPage is what the web server of importWebServer serves.
+const webPage = "the page of the Compose project"
+
+// run runs one command, and checks what the guide says about its output.
+func (g *guideRunner) run(s step) {
 	g.t.Helper()
 	line := s.line
 	if rest, is := strings.CutPrefix(line, "curl … | sh"); is {
@@ -194,7 +259,7 @@ func (g *guideRunner) follow(s step) {
 	}
 	// The hosts have no internet access, so substitute an image built from this tree.
 	line = regexp.MustCompile(`https://\S+\.qcow2`).ReplaceAllString(line, "./tiny.img")
-	if strings.Contains(line, "machine create") {
+	if s.createsMachine() {
 		image, err := os.ReadFile(harness.TinyImage(g.t))
 		must(g.t, err)
 		g.hosts[s.host].write("/root/tiny.img", string(image))
@@ -205,6 +270,17 @@ func (g *guideRunner) follow(s step) {
 	for _, said := range strings.Split(stderr, "\n") {
 		if said = strings.TrimSpace(said); strings.HasPrefix(said, "curl ") {
 			g.join = said
+		}
+	}
+	if strings.Contains(line, "--resolve") {
+		g.request = s
+	}
+	for command, want := range map[string]string{
+		"argon web": `https://10.0.0.\d:7440/\S+`, "--resolve": webPage, "backup ls": `(?s)machine/web|web +machine`,
+		"argon events": `(?s)machine-lost.*machine-placed`,
+	} {
+		if strings.Contains(line, command) && !regexp.MustCompile(want).MatchString(stdout) {
+			g.t.Errorf("the output of %q does not match %q", line, want)
 		}
 	}
 }
@@ -224,9 +300,9 @@ func (g *guideRunner) checkRejectsWrongPin(h *host) {
 	}
 }
 
-// checkFailover checks the guide's promise: the cluster tolerates the loss of any one server, and
-// the machine then runs on another. It returns that server.
-func (g *guideRunner) checkFailover() *host {
+// checkFailover checks the guide's promise: the cluster tolerates the loss of any one server. After that of s1, the machine
+// runs on s2, and the page is still served.
+func (g *guideRunner) checkFailover() {
 	g.t.Helper()
 	ask := g.hosts["w"]
 	eventually(g.t, "the cluster can tolerate the loss of a server", func() bool {
@@ -238,17 +314,16 @@ func (g *guideRunner) checkFailover() *host {
 		}
 		return err == nil && strings.Count(out, " alive ") == 3
 	})
-	out, _ := ask.sh("argon machine ls")
-	home, other := "s1", "s2"
-	if strings.Contains(out, " s2 ") {
-		home, other = other, home
-	}
-	g.hosts[home].powerOff()
-	eventually(g.t, "the machine runs on the other server", func() bool {
+	runsOn := func(server string) bool {
 		out, _, err := ask.try("argon machine show web")
-		return err == nil && regexp.MustCompile(`(?m)^state +running`).MatchString(out) && !regexp.MustCompile(`(?m)^server +`+home+`$`).MatchString(out)
-	})
-	return g.hosts[other]
+		return err == nil && regexp.MustCompile(`(?ms)^state +running.*^server +`+server+`$`).MatchString(out)
+	}
+	if !runsOn("s1") {
+		ask.sh("argon machine migrate web --to s1")
+	}
+	g.hosts["s1"].powerOff()
+	eventually(g.t, "the machine runs on the other server", func() bool { return runsOn("s2") })
+	g.run(g.request)
 }
 
 // checkUninstall uninstalls a server that runs a machine. The server must still be a member of its cluster when it
