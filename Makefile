@@ -122,6 +122,13 @@ cross-%: within
 demo: needs-demo build $(DEMO_GUEST) $(PROGRAM) ## Run machines, apps and a share on three servers, then kill a server to show failover
 	bin/argon demo --guest $(DEMO_GUEST) --app $(PROGRAM)
 
+.PHONY: record-demo
+record-demo: needs-demo build $(DEMO_GUEST) $(PROGRAM) ## Record the demo for the README (needs root and Node.js)
+	@scripts/need.sh asciinema=asciinema
+	asciinema rec --quiet --overwrite --cols 120 --rows 30 --idle-time-limit 2 build/demo.cast \
+		--command 'bin/argon demo --guest $(DEMO_GUEST) --app $(PROGRAM) 2>&1 | cat'
+	npx --yes svg-term-cli@2.1.1 --in build/demo.cast --out docs/images/demo.svg --no-cursor --padding 12
+
 .PHONY: needs-demo
 needs-demo:
 	@scripts/need.sh $(RUN_NEEDS) $(GUEST_NEEDS) $(if $(filter 0,$(shell id -u)),runc=runc mkfs.xfs=xfsprogs ganesha.nfsd=nfs-ganesha-vfs)
