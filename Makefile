@@ -285,7 +285,7 @@ generate: ## Generate the API code from api/**/*.proto, and the CLI and API refe
 	$(BUF) generate
 	$(REFERENCE) .
 
-# The baseline schema that clients and stored catalogs depend on (docs/decisions/0033).
+# The baseline schema that clients and stored catalogs depend on (docs/decisions/0117).
 ACCEPTED := api/accepted.binpb.gz
 
 .PHONY: proto-accept

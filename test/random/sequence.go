@@ -1,5 +1,5 @@
 // Package random tests all features together with random sequences of API calls, which an
-// administrator and two tenants send concurrently (docs/decisions/0113).
+// administrator and two tenants send concurrently.
 //
 // Generate derives a sequence from a seed and from the grammar in operations.txt. A Tester runs the
 // sequence through the API alone, so it does not depend on the simulated servers that TestRandom

@@ -24,7 +24,7 @@ import (
 )
 
 // A restored rule names a machine that does not exist yet by its saved ID. The transaction that restores a
-// workload puts the new IDs into the rules, so the workload never runs without them. See decision 0111.
+// workload puts the new IDs into the rules, so the workload never runs without them. See decision 0105.
 
 // savedNames returns the names of the networks and machines in the definition, by ID.
 func (r *restorer) savedNames() map[string]string {

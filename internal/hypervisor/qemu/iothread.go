@@ -11,7 +11,7 @@ import (
 
 // This file works around a bug in QEMU 7.2. QEMU aborts if a block node that runs in an iothread
 // gets a new child node, and growing a disk adds such a node. The workaround is to pause the guest.
-// A paused guest's disks run in QEMU's main loop instead of in iothreads (docs/decisions/0063).
+// A paused guest's disks run in QEMU's main loop instead of in iothreads.
 
 func iothreadID(slot int) string { return diskNode(slot) + "-thread" }
 

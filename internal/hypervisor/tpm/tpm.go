@@ -1,5 +1,5 @@
 // Package tpm provides a guest with a TPM 2.0 whose state is stored on a volume
-// (docs/decisions/0057).
+// (docs/decisions/0054).
 //
 // A proxy sits between the hypervisor process and swtpm. It delivers the response to a command only
 // after the command's changes have been flushed to the volume. TPM emulation is left to swtpm, and

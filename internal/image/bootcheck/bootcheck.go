@@ -1,7 +1,7 @@
 // Package bootcheck finds the ways in which an imported Linux system depends on its previous
 // hardware.
 //
-// It reads the guest's files without mounting them (docs/decisions/0060) and determines which disk
+// It reads the guest's files without mounting them (docs/decisions/0059) and determines which disk
 // buses the guest can boot from. It never modifies a guest.
 package bootcheck
 

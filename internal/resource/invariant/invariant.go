@@ -1,5 +1,5 @@
 // Package invariant checks that a cluster is consistent. It serves "argon cluster check" and the
-// tests (docs/decisions/0113).
+// tests.
 //
 // Check is a pure function of one Snapshot. Cleanup is asynchronous, so a single snapshot can show a
 // violation that is about to be resolved. Service reports only the violations that persist.
