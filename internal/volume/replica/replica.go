@@ -255,8 +255,7 @@ func (s *Session) WriteAt(p []byte, off int64, generation uint64, fua bool) erro
 	return s.do(func(r *Replica) error { return r.write(p, off, generation, fua) })
 }
 
-// WriteThin is like WriteAt, but stores zero pages as holes. Repairs use it so that the repaired
-// range takes no more space than it does on the other replicas.
+// WriteThin is like WriteAt, but stores zero pages as holes. Only primaries of earlier versions request it.
 func (s *Session) WriteThin(p []byte, off int64, generation uint64) error {
 	return s.do(func(r *Replica) error { return r.writeThin(p, off, generation, false) })
 }
