@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	_ "unsafe" // for go:linkname
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -235,30 +234,16 @@ func readCheckpoint(f fixture) {
 	f.equal("last frame", string(memory[size:]), memoryTail)
 }
 
-// Package tpm exposes its format only through a proxy that needs swtpm. These declarations must match the originals.
-
-type tpmDevice interface {
-	io.ReaderAt
-	io.WriterAt
-	Flush() error
-}
-
-//go:linkname tpmRead github.com/argon-cluster/argon/internal/hypervisor/tpm.read
-func tpmRead(v io.ReaderAt) (state []byte, count uint64, err error)
-
-//go:linkname tpmWrite github.com/argon-cluster/argon/internal/hypervisor/tpm.write
-func tpmWrite(v tpmDevice, state []byte) error
-
 type tpmFile struct{ *os.File }
 
 func (f tpmFile) Flush() error { return f.Sync() }
 
 func writeTPM(fixture) {
 	v := tpmFile{must(os.Create("state"))}
-	check(v.Truncate(tpm.VolumeBytes), tpmWrite(v, []byte("first")), tpmWrite(v, []byte("second")), v.Close())
+	check(v.Truncate(tpm.VolumeBytes), tpm.WriteState(v, []byte("first")), tpm.WriteState(v, []byte("second")), v.Close())
 }
 
 func readTPM(f fixture) {
-	state, count, err := tpmRead(bytes.NewReader(must(os.ReadFile("state"))))
+	state, count, err := tpm.ReadState(bytes.NewReader(must(os.ReadFile("state"))))
 	f.equal("state, sequence number and error", []any{string(state), count, err}, []any{"second", uint64(2), nil})
 }

@@ -68,7 +68,7 @@ func (p *proxy) load() error {
 		return err
 	}
 	err := p.withVolume(func(v device) (err error) {
-		p.saved, _, err = read(v)
+		p.saved, _, err = ReadState(v)
 		return err
 	})
 	if err != nil || p.saved == nil {
@@ -88,7 +88,7 @@ func (p *proxy) save() error {
 		return err
 	}
 	for {
-		switch err := p.withVolume(func(v device) error { return write(v, state) }); {
+		switch err := p.withVolume(func(v device) error { return WriteState(v, state) }); {
 		case err == nil:
 			p.saved = state
 			return nil

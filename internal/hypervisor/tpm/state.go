@@ -35,9 +35,9 @@ type device interface {
 	Flush() error
 }
 
-// read returns the newest intact state and its sequence number, or nil and 0 if no state was ever
+// ReadState returns the newest intact state and its sequence number, or nil and 0 if no state was ever
 // written.
-func read(v io.ReaderAt) (state []byte, count uint64, err error) {
+func ReadState(v io.ReaderAt) (state []byte, count uint64, err error) {
 	all := make([]byte, VolumeBytes)
 	if _, err := v.ReadAt(all, 0); err != nil {
 		return nil, 0, err
@@ -58,13 +58,13 @@ func read(v io.ReaderAt) (state []byte, count uint64, err error) {
 	return state, count, nil
 }
 
-// write stores state and flushes the volume.
-func write(v device, state []byte) error {
+// WriteState stores state and flushes the volume.
+func WriteState(v device, state []byte) error {
 	end := stateAt + len(state)
 	if end > halfBytes {
 		return fmt.Errorf("%w: too large (%d bytes)", errInvalidState, len(state))
 	}
-	newest, count, err := read(v)
+	newest, count, err := ReadState(v)
 	if err != nil {
 		return err
 	}

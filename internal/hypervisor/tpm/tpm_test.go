@@ -31,15 +31,15 @@ func TestTornWrite(t *testing.T) {
 		if v.writeLimit = takes; takes == 0 {
 			want = state
 		}
-		if err := write(v, state); err != nil {
+		if err := WriteState(v, state); err != nil {
 			t.Fatal(err)
 		}
-		if got, _, err := read(v); err != nil || !bytes.Equal(got, want) {
+		if got, _, err := ReadState(v); err != nil || !bytes.Equal(got, want) {
 			t.Fatalf("after write %d: %.4x, %v; want %.4x", i, got, err, want)
 		}
 	}
 	v.data[halfBytes+stateAt]++
-	if _, _, err := read(v); !errors.Is(err, errInvalidState) {
+	if _, _, err := ReadState(v); !errors.Is(err, errInvalidState) {
 		t.Errorf("read with no intact state: got error %v", err)
 	}
 }
@@ -62,5 +62,5 @@ func TestResponseFollowsSave(t *testing.T) {
 
 func FuzzRead(f *testing.F) {
 	f.Add(bytes.Repeat([]byte{0xff}, stateAt))
-	f.Fuzz(func(t *testing.T, data []byte) { _, _, _ = read(&volume{data: data}) })
+	f.Fuzz(func(t *testing.T, data []byte) { _, _, _ = ReadState(&volume{data: data}) })
 }
