@@ -25,6 +25,8 @@ import (
 const (
 	// headerTimeout bounds the time to read a request's headers.
 	headerTimeout = 10 * time.Second
+	// maxHeaderBytes leaves space for the cookies of other sites under the console's domain.
+	maxHeaderBytes = 32 << 10
 	// closeTimeout bounds how long in-flight calls may continue during shutdown.
 	closeTimeout = 2 * time.Second
 )
@@ -89,6 +91,7 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 		Protocols:         &protocols,
 		HTTP2:             &http.HTTP2Config{SendPingTimeout: peer.PingAfter, PingTimeout: peer.PingTimeout},
 		ReadHeaderTimeout: headerTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
 		IdleTimeout:       peer.IdleTimeout,
 		ErrorLog:          log.New(debugWriter{logger}, "", 0),
 	}

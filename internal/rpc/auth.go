@@ -71,8 +71,9 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 			// If the deadline cannot be set, the worst outcome is a slow call.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionTimeout))
 		case token != "" && c.Server() == nil:
-			if c, err = a.identifyBearer(ctx, c.Address, token); err == nil {
-				peerlimit.Authenticated(r)
+			var userID string
+			if c, userID, err = a.identifyBearer(ctx, c.Address, token); err == nil {
+				peerlimit.Authenticated(r, userID)
 			} else {
 				a.audit(ctx, auditedCall{procedure: r.URL.Path, err: err})
 			}
@@ -87,17 +88,18 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 	})
 }
 
-// identifyBearer returns the caller that a token proves.
-func (a *API) identifyBearer(ctx context.Context, address, token string) (c resource.Caller, err error) {
+// identifyBearer returns the caller that a token proves, and the ID of the token's user.
+func (a *API) identifyBearer(ctx context.Context, address, token string) (c resource.Caller, userID string, err error) {
 	err = a.confirmDenial(ctx, func(env *resource.Env, st *catalog.State) error {
 		credential := authn.FindCredential(st, token)
 		c = resource.Caller{
 			Kind: resource.Bearer, ID: credential.GetMeta().GetId(), Expires: credential.GetExpires().AsTime(),
 			Address: address,
 		}
+		userID = credential.GetUserId()
 		return checkCredential(st, c, env.Now())
 	})
-	return c, err
+	return c, userID, err
 }
 
 // inProject selects the project that a request names. RPCs that act on the cluster or on an account

@@ -37,11 +37,11 @@ func (h *HTTP) Apply(s *http.Server) {
 	}
 }
 
-// Authenticated stops counting a request's connection as unauthenticated. A handler calls it once a
-// peer without a certificate has presented a valid token.
-func Authenticated(r *http.Request) {
+// Authenticated stops counting a request's connection as unauthenticated, unless the user has too many
+// connections. A handler calls it once a peer without a certificate has presented that user's token.
+func Authenticated(r *http.Request, user string) {
 	if pending, _ := r.Context().Value(pendingKey{}).(*PendingConn); pending != nil {
-		pending.Authenticated()
+		pending.authenticatedAs(user)
 	}
 }
 

@@ -18,10 +18,15 @@ const (
 	// When that memory runs out, the first connections to be closed are those by which an address
 	// exceeds its share.
 	fairShareBytes = 64 * ConnectionBytes
+	// handshakeBytes is enough for a TLS handshake and a short request. Each further byte counts as expansion bytes,
+	// which is the memory that net/http needs for an HTTP/1 header with the shortest possible fields.
+	handshakeBytes, expansion = 4 << 10, 16
+	// maxUserConnections is the number of one user's connections that can stop counting as unauthenticated.
+	maxUserConnections = 256
 )
 
 // Pending limits the unauthenticated connections across all ports of a server. Each connection
-// counts as ConnectionBytes plus the bytes read from it. Pending is safe for concurrent use.
+// counts as ConnectionBytes plus the memory for its input. Pending is safe for concurrent use.
 //
 // When the limit is reached, Pending closes the oldest connections. It starts with those from
 // addresses that have exceeded fairShareBytes. It never refuses a new connection, because idle
@@ -29,6 +34,7 @@ const (
 // address needs it.
 type Pending struct {
 	maxBytes int
+	users    Counter
 
 	mu        sync.Mutex
 	bytes     int
@@ -92,31 +98,57 @@ type PendingConn struct {
 	// removed is set once the connection no longer counts against the limit on unauthenticated
 	// connections.
 	removed atomic.Bool
+	read    atomic.Int64
 
 	// These fields are guarded by pending.mu.
 	bytes   int
 	queue   *list.List
 	element *list.Element
+	// user is set while the connection counts toward that user's maxUserConnections.
+	user string
 }
 
 // Read implements net.Conn. The bytes that it reads count against the memory limit for
 // unauthenticated connections.
 func (c *PendingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.Charge(n)
+	if !c.removed.Load() {
+		beyond := min(n, max(0, int(c.read.Add(int64(n)))-handshakeBytes))
+		c.Charge(n + beyond*(expansion-1))
+	}
 	return n, err
 }
 
 // Close closes the connection and stops counting it against the limit on unauthenticated
 // connections.
 func (c *PendingConn) Close() error {
-	c.release()
+	c.pending.mu.Lock()
+	c.remove()
+	if c.user != "" {
+		c.pending.users.Release(c.user, 1)
+		c.user = ""
+	}
+	c.pending.mu.Unlock()
 	return c.Conn.Close()
 }
 
 // Authenticated stops counting the connection against the limit on unauthenticated connections.
 // From then on, the caller is responsible for applying the authenticated peer's limits.
-func (c *PendingConn) Authenticated() { c.release() }
+func (c *PendingConn) Authenticated() {
+	c.pending.mu.Lock()
+	defer c.pending.mu.Unlock()
+	c.remove()
+}
+
+// authenticatedAs is like Authenticated, but has no effect while the user has maxUserConnections others.
+func (c *PendingConn) authenticatedAs(user string) {
+	c.pending.mu.Lock()
+	defer c.pending.mu.Unlock()
+	if !c.removed.Load() && c.pending.users.Acquire(user, 1, maxUserConnections) {
+		c.user = user
+		c.remove()
+	}
+}
 
 // Charge counts n more bytes against the memory limit for unauthenticated connections. If the limit
 // is exceeded, Charge closes some connections, possibly including this one.
@@ -153,12 +185,6 @@ func (c *PendingConn) charge(n int) (evicted []*PendingConn) {
 		evicted = append(evicted, victim)
 	}
 	return evicted
-}
-
-func (c *PendingConn) release() {
-	c.pending.mu.Lock()
-	defer c.pending.mu.Unlock()
-	c.remove()
 }
 
 // enqueue appends the connection to a queue. The caller holds pending.mu.

@@ -95,6 +95,37 @@ func TestPendingCountsBytesUntilAuthenticated(t *testing.T) {
 	}
 }
 
+func TestPendingCountsTheMemoryOfALongHeader(t *testing.T) {
+	conn := &fakeConn{}
+	_, _ = NewPending(8).Track(conn).Read(make([]byte, ConnectionBytes))
+	if !conn.closed {
+		t.Error("a header that can take twice the capacity was accepted")
+	}
+}
+
+func TestUserCannotExemptAnyNumberOfConnections(t *testing.T) {
+	p := NewPending(2)
+	logIn := func(user string) (*PendingConn, *fakeConn) {
+		conn := &fakeConn{}
+		c := p.Track(conn)
+		c.authenticatedAs(user)
+		c.authenticatedAs(user) // Every request does this.
+		return c, conn
+	}
+	first, _ := logIn("a")
+	for range maxUserConnections - 1 {
+		logIn("a")
+	}
+	_, other := logIn("b")
+	_, excess := logIn("a")
+	must(t, first.Close())
+	_, replacement := logIn("a")
+	connect(p, 4, func(int) string { return "10.0.0.1" })
+	if other.closed || !excess.closed || replacement.closed {
+		t.Errorf("closed: other %v, excess %v, replacement %v; want only the excess", other.closed, excess.closed, replacement.closed)
+	}
+}
+
 func TestHTTPRequestsWithoutCertificateStayPending(t *testing.T) {
 	const capacity = 8
 	s := httptest.NewUnstartedServer(http.NotFoundHandler())
