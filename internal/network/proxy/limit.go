@@ -1,11 +1,16 @@
 package proxy
 
 import (
+	"context"
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"runtime"
+	"runtime/metrics"
 	"sync"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // These limits bound what clients can make a proxy hold.
@@ -16,6 +21,10 @@ const (
 	// maxTunnels applies to a relay, and includes idle connections.
 	maxTunnels     = 16384
 	maxHeaderBytes = 64 << 10
+	// maxLiveBytes limits the heap that is in use. The limits above do not, because a hostile connection can cost 2 MiB.
+	maxLiveBytes = 1 << 30
+	// memoryInterval is the time between two comparisons with maxLiveBytes.
+	memoryInterval = 100 * time.Millisecond
 	// receiveWindow is how much an HTTP/2 peer may send ahead.
 	receiveWindow = 512 << 10
 	// headerTimeout applies to the TLS handshake, and to the header of an HTTP/1 request.
@@ -57,27 +66,46 @@ func (f *fairShare[K]) admit(client K, evict func()) (release func()) {
 	if victim := f.add(s); victim != nil {
 		victim.evict()
 	}
-	return func() {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.remove(s)
-	}
+	return func() { f.release(s) }
 }
 
 func (f *fairShare[K]) add(s *slot[K]) (victim *slot[K]) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.slots) >= f.limit {
-		for range evictionSample {
-			if other := f.slots[rand.IntN(len(f.slots))]; victim == nil || f.held[other.client] > f.held[victim.client] {
-				victim = other
-			}
-		}
+		victim = f.sample()
 		f.remove(victim)
 	}
 	s.index, f.slots = len(f.slots), append(f.slots, s)
 	f.held[s.client]++
 	return victim
+}
+
+// sample returns a slot of a client that has many. The caller holds mu, and a slot must be in use.
+func (f *fairShare[K]) sample() (victim *slot[K]) {
+	for range evictionSample {
+		if other := f.slots[rand.IntN(len(f.slots))]; victim == nil || f.held[other.client] > f.held[victim.client] {
+			victim = other
+		}
+	}
+	return victim
+}
+
+// heaviest returns a slot of a client that has many, and their number. It returns nil if no slot is in use.
+func (f *fairShare[K]) heaviest() (*slot[K], int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.slots) == 0 {
+		return nil, 0
+	}
+	s := f.sample()
+	return s, f.held[s.client]
+}
+
+func (f *fairShare[K]) release(s *slot[K]) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.remove(s)
 }
 
 func (f *fairShare[K]) remove(s *slot[K]) {
@@ -92,15 +120,51 @@ func (f *fairShare[K]) remove(s *slot[K]) {
 	}
 }
 
+// limitMemory disconnects the clients with the most connections or requests while the live heap exceeds limit. It returns
+// when ctx is done.
+func limitMemory(ctx context.Context, limit uint64, shares ...*fairShare[netip.Prefix]) {
+	for backoff.Sleep(ctx, memoryInterval) == nil {
+		if liveBytes() <= limit {
+			continue
+		}
+		runtime.GC() // The figure may predate the last evictions.
+		if live := liveBytes(); live > limit {
+			evictHeaviest(1+int((live-limit)>>20), shares) // Assume that each eviction frees 1 MiB.
+		}
+	}
+}
+
+// liveBytes returns the size of the heap that was in use at the last garbage collection.
+func liveBytes() uint64 {
+	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(sample)
+	return sample[0].Value.Uint64()
+}
+
+// evictHeaviest takes up to n slots from the clients that have the most in any share.
+func evictHeaviest(n int, shares []*fairShare[netip.Prefix]) {
+	for range n {
+		var from *fairShare[netip.Prefix]
+		var victim *slot[netip.Prefix]
+		most := 0
+		for _, share := range shares {
+			if s, held := share.heaviest(); held > most {
+				from, victim, most = share, s, held
+			}
+		}
+		if victim == nil {
+			return
+		}
+		from.release(victim)
+		victim.evict()
+	}
+}
+
 // fairListener limits its open connections with a fairShare.
 type fairListener struct {
 	net.Listener
 
 	share *fairShare[netip.Prefix]
-}
-
-func limitConnections(ln net.Listener) net.Listener {
-	return fairListener{ln, newFairShare[netip.Prefix](maxConnections)}
 }
 
 func (l fairListener) Accept() (net.Conn, error) {

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -64,6 +65,8 @@ func Main(ctx context.Context, options string, logger *slog.Logger) error {
 	if err := sandbox.Enter(o.LogDir); err != nil {
 		return err
 	}
+	// Near this limit, collections are frequent enough to keep the figure for the live heap current.
+	debug.SetMemoryLimit(maxLiveBytes * 3 / 2)
 	p.Serve(ctx, listeners)
 	return nil
 }

@@ -31,6 +31,8 @@ type Proxy struct {
 	forwarder *httputil.ReverseProxy
 	requests  *fairShare[netip.Prefix]
 	accessLog *accessLog
+	// memoryLimit is maxLiveBytes, except in tests.
+	memoryLimit uint64
 
 	// configuring orders the replacements of the table, and guards digest.
 	configuring sync.Mutex
@@ -39,7 +41,10 @@ type Proxy struct {
 
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
-	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
+	p := &Proxy{
+		log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger},
+		memoryLimit: maxLiveBytes,
+	}
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
 		return nil, err
@@ -90,6 +95,10 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	lingering, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
+	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
+	if l.HTTP != nil || l.HTTPS != nil {
+		background.Go(func() { limitMemory(ctx, p.memoryLimit, plainConns, secureConns, p.requests) })
+	}
 	if l.Relay != nil {
 		defer l.Relay.Close()
 		background.Go(func() { p.serveRelay(lingering, l.Relay) })
@@ -97,11 +106,11 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	if l.HTTP != nil {
 		plain := p.newServer(lingering, http.HandlerFunc(p.servePlain))
 		plain.ReadTimeout, plain.WriteTimeout = headerTimeout, headerTimeout
-		servers.Go(func() { serve(ctx, plain, limitConnections(l.HTTP)) })
+		servers.Go(func() { serve(ctx, plain, fairListener{l.HTTP, plainConns}) })
 	}
 	if l.HTTPS != nil {
 		secure := p.newServer(lingering, http.HandlerFunc(p.serveSecure))
-		servers.Go(func() { serve(ctx, secure, tls.NewListener(limitConnections(l.HTTPS), p.publicTLS())) })
+		servers.Go(func() { serve(ctx, secure, tls.NewListener(fairListener{l.HTTPS, secureConns}, p.publicTLS())) })
 	}
 	if l.Control != nil {
 		servers.Go(func() { serve(ctx, p.newServer(lingering, p.controlHandler(l.Failures)), l.Control) })
