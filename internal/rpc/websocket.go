@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
@@ -42,8 +43,8 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 	}
 	conn := websocket.NetConn(r.Context(), socket, websocket.MessageBinary)
 	ctx, cancel := context.WithCancel(r.Context())
-	tunnel := &webSocketCall{Writer: conn, header: http.Header{}}
 	body, sink := io.Pipe()
+	tunnel := &webSocketCall{Conn: conn, header: http.Header{}, body: body}
 	var helpers sync.WaitGroup
 	helpers.Go(func() {
 		defer cancel()
@@ -102,8 +103,17 @@ func copyBody(ctx context.Context, body io.WriteCloser, socket *websocket.Conn) 
 
 // webSocketCall is the http.ResponseWriter of a tunneled call.
 type webSocketCall struct {
-	io.Writer
+	net.Conn
 	header http.Header
+	body   io.Closer
+}
+
+// SetReadDeadline serves http.ResponseController. It supports only a deadline that has passed, which ends the request's body.
+func (c *webSocketCall) SetReadDeadline(t time.Time) error {
+	if t.IsZero() || t.After(time.Now()) {
+		return http.ErrNotSupported
+	}
+	return c.body.Close()
 }
 
 func (c *webSocketCall) Header() http.Header { return c.header }

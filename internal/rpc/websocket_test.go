@@ -1,6 +1,8 @@
 package rpc
 
 import (
+	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -31,5 +33,36 @@ func TestWebSocketCallWithUnreadInputEndsWithItsClient(t *testing.T) {
 	case <-ended:
 	case <-time.After(12 * probeInterval):
 		t.Error("the call has outlived its client")
+	}
+}
+
+// The revocation of a credential and the cancellation of a task rely on deadlines.
+func TestDeadlinesEndABlockedWebSocketCall(t *testing.T) {
+	ended := make(chan struct{})
+	blocked := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer close(ended)
+		control := http.NewResponseController(w)
+		if err := errors.Join(control.SetReadDeadline(time.Now()), control.SetWriteDeadline(time.Now())); err != nil {
+			t.Error(err)
+			return
+		}
+		if _, err := io.ReadAll(r.Body); err == nil {
+			t.Error("the body ended without an error")
+		}
+		for err := error(nil); err == nil; { // The client reads nothing.
+			_, err = w.Write(make([]byte, 1<<20))
+		}
+	})
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveWebSocket(w, r, blocked) }))
+	defer server.Close()
+	socket, _, err := websocket.Dial(t.Context(), server.URL+webSocketPrefix+argonv1connect.MachineServiceImportMachineProcedure, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.CloseNow()
+	select {
+	case <-ended:
+	case <-time.After(time.Minute):
+		t.Error("the call is still blocked")
 	}
 }
