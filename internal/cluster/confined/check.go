@@ -168,10 +168,11 @@ func differingField(a, b protoreflect.Message) string {
 }
 
 // checkTimes refuses timestamps and durations that are out of range. They cannot be encoded as
-// JSON, so a single one would break every listing that includes its record.
+// JSON, so a single one would break every listing that includes its record. It also refuses
+// unknown fields in them, because the rules do not limit the size of a timestamp.
 func checkTimes(m protoreflect.Message) (err error) {
 	if t, ok := m.Interface().(interface{ CheckValid() error }); ok {
-		if t.CheckValid() != nil {
+		if t.CheckValid() != nil || len(m.GetUnknown()) > 0 {
 			return denied("store an invalid %s", m.Descriptor().Name())
 		}
 		return nil

@@ -259,7 +259,7 @@ func (c checker) checkpoint(was, is, next *catalogv1.Checkpoint) error {
 			return denied("save a checkpoint of a machine that differs from machine %s", was.GetMachineId())
 		}
 		next.State, next.ServerId, next.Epoch, next.Machine = checkpointTaking, c.caller, m.GetAssignment().GetEpoch(), is.GetMachine()
-		return nil
+		return checkReport(is.GetMachine().GetFailoverTarget(), maxPart)
 	case was.GetState() != checkpointTaking || was.GetServerId() != c.caller:
 		return denied("change a checkpoint that this server is not taking")
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -445,6 +446,25 @@ func TestPrimaryOnlyAdvancesItsStandby(t *testing.T) {
 		update := edit(&st.Machines, tt.machine, func(m *machine) { tt.change(m.GetAssignment()) })
 		if _, err := checkUpdate(st, "me", []named{update}); (err == nil) != tt.allowed {
 			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestRecordsCannotBePadded(t *testing.T) {
+	st := fixture()
+	padded := timestamppb.Now()
+	padded.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 99, protowire.BytesType), make([]byte, 1<<20)))
+	for want, r := range map[string]named{
+		"invalid Timestamp": edit(&st.Volumes, "v-me", func(v *volume) {
+			v.Scrub = &argonv1.Scrub{Requested: 1, Finished: 1, FinishedAt: padded}
+		}),
+		"store a FailoverTarget": edit(&st.Checkpoints, "c-me", func(c *checkpoint) {
+			c.State, c.ServerId, c.Epoch, c.Machine = checkpointTaking, "me", 1, proto.CloneOf(st.Machines.Get(c.MachineId))
+			c.Machine.Status, c.Machine.FailoverTarget = nil, &catalogv1.FailoverTarget{Error: strings.Repeat("x", 1<<20)}
+		}),
+	} {
+		if _, err := checkUpdate(st, "me", []named{r}); !errors.Is(err, errDenied) || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 }
