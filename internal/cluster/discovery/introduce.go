@@ -142,6 +142,10 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 		return nil, fmt.Errorf("server at %s has the certificate of %s but claims to be %s", hostPort, who.ID, there.ServerID)
 	}
 	there.Confined = who.Confined
+	// A voter also answers through a relay, so a confined server could put itself between two voters by naming one.
+	if who.Confined || i.RecordedAsConfined(who.ID) {
+		res.Others = nil
+	}
 	return res, i.Learn(there, serverID == "")
 }
 
