@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/multipath"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
@@ -38,6 +39,9 @@ const (
 // The limit is needed because that server may be confined and is then untrusted. A legitimate
 // stream carries at most 1 MiB of data per message.
 const maxPeerResponse = 8 << 20
+
+// maxPeerElements limits the memory of such a message once it is decoded.
+const maxPeerElements protolimit.Elements = 1 << 18
 
 // Clients connects to the other servers with this server's certificate. It is safe for concurrent
 // use.
@@ -145,7 +149,7 @@ func Service[C any](
 		return none, err
 	}
 	return create(httpClient(transport), base.String(), connect.WithInterceptors(interceptors...),
-		connect.WithReadMaxBytes(maxPeerResponse), connect.WithAcceptCompression("gzip", nil, nil)), nil
+		connect.WithReadMaxBytes(maxPeerResponse), maxPeerElements.ClientOption(), connect.WithAcceptCompression("gzip", nil, nil)), nil
 }
 
 // httpClient returns a client that follows no redirects. A redirect to an http URL would bypass TLS, and could reach

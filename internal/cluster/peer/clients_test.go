@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"net/http"
@@ -43,6 +44,17 @@ func TestPeersLimitResponses(t *testing.T) {
 		if connect.CodeOf(err) != connect.CodeResourceExhausted {
 			t.Errorf("%s: got %v, want the response refused for its size", name, err)
 		}
+	}
+}
+
+func TestPeersLimitTheElementsOfResponses(t *testing.T) {
+	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/proto")
+		_, _ = w.Write(bytes.Repeat([]byte("\x0a\x00"), int(maxPeerElements)+1)) // Each pair is an empty element of field 1.
+	}))
+	peer, _ := p.Peer("s")
+	if res, err := peer.ReadAccessLog(t.Context(), &peerv1.ReadAccessLogRequest{}); err == nil {
+		t.Errorf("%d elements were decoded", len(res.GetRequests()))
 	}
 }
 

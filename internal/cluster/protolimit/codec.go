@@ -26,6 +26,11 @@ func (limit Elements) ConnectOption() connect.HandlerOption {
 	)
 }
 
+// ClientOption applies the limit on protobuf elements to all responses that a Connect client receives.
+func (limit Elements) ClientOption() connect.ClientOption {
+	return connect.WithCodec(binaryCodec{limit})
+}
+
 type grpcCodec struct {
 	encoding.CodecV2
 	limit Elements

@@ -1,4 +1,4 @@
-// Package protolimit refuses protobuf requests that would use too much memory once decoded. An empty
+// Package protolimit refuses protobuf messages that would use too much memory once decoded. An empty
 // message takes two bytes on the wire and hundreds in memory, so a limit on bytes is not enough.
 //
 // Limits on connections, concurrent requests and bytes belong in package peerlimit.
@@ -27,7 +27,7 @@ const (
 )
 
 func (limit Elements) exceeded() error {
-	return fmt.Errorf("request is too complex (limits: %d messages and list elements, %d levels); split it", limit, maxDepth)
+	return fmt.Errorf("message is too complex (limits: %d messages and list elements, %d levels); split it", limit, maxDepth)
 }
 
 // Unmarshal decodes the binary wire format into v, which must be a proto.Message. It returns an
