@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -28,6 +29,8 @@ const (
 	// recordTTL is the TTL of answers, in seconds. It is short because a machine that is recreated
 	// with the same name has a different address.
 	recordTTL = 5
+	// maxQueries is the maximum number of queries per network that may be waiting for their lookup.
+	maxQueries = 1024
 	// maxForwards is the maximum number of queries per network that may be waiting for an upstream
 	// resolver.
 	maxForwards = 512
@@ -45,13 +48,20 @@ const (
 type service struct {
 	now      func() layout.Network
 	all      func() []layout.Network
+	queries  *slots
 	forwards *slots
 	streams  *slots
 	servers  []*dns.Server
+	// lookingUp keeps a network to one core. A lookup scans all members, and thousands of them at once would delay
+	// the renewal of the server's lease.
+	lookingUp sync.Mutex
 }
 
 func newService(now func() layout.Network) *service {
-	return &service{now: now, forwards: newSlots(maxForwards, forwardsPerWorkload), streams: newSlots(maxStreams, streamsPerWorkload)}
+	return &service{
+		now: now, queries: newSlots(maxQueries, queriesPerWorkload), forwards: newSlots(maxForwards, forwardsPerWorkload),
+		streams: newSlots(maxStreams, streamsPerWorkload),
+	}
 }
 
 // Start starts a DNS server on a network's gateway addresses. now returns that network, and all
@@ -111,12 +121,16 @@ func (s *service) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 
 func (s *service) respond(w dns.ResponseWriter, q *dns.Msg) {
 	n := s.now()
-	reply := answer(scopeOf(n, s.all(), clientIP(w.RemoteAddr())), q)
-	if reply == nil && hasOwnResolvers(n, w.RemoteAddr()) {
+	client := memberAt(n, w.RemoteAddr())
+	reply, accepted := s.lookUp(client.Machine, func() *dns.Msg { return answer(scopeOf(n, s.all(), clientIP(w.RemoteAddr())), q) })
+	if !accepted {
+		return // The client retries.
+	}
+	if reply == nil && client.OwnResolvers {
 		reply = new(dns.Msg).SetRcode(q, dns.RcodeRefused) // the client then asks its next name server
 	}
 	if reply == nil {
-		if forwarded := s.forward(workloadAt(n, w.RemoteAddr()), w.RemoteAddr().Network(), q); forwarded != nil {
+		if forwarded := s.forward(client.Machine, w.RemoteAddr().Network(), q); forwarded != nil {
 			_, _ = w.Write(forwarded) // The client retries if the reply is lost.
 			return
 		}
@@ -126,6 +140,17 @@ func (s *service) respond(w dns.ResponseWriter, q *dns.Msg) {
 		reply.Truncate(dns.MinMsgSize)
 	}
 	_ = w.WriteMsg(reply) // The client retries if the reply is lost.
+}
+
+// lookUp runs one lookup at a time. It does not accept a lookup while the workload has too many that are waiting.
+func (s *service) lookUp(workload string, lookup func() *dns.Msg) (reply *dns.Msg, accepted bool) {
+	if !s.queries.acquire(workload) {
+		return nil, false
+	}
+	defer s.queries.release(workload)
+	s.lookingUp.Lock()
+	defer s.lookingUp.Unlock()
+	return lookup(), true
 }
 
 // answer returns the reply to a DNS query that can be answered from the client's networks. It

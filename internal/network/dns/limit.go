@@ -9,10 +9,12 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
-// This file limits how many forwarded queries and TCP connections each workload can have at once.
+// This file limits how many queries and TCP connections each workload can have at once.
 // The packet rate of each workload is limited separately, by package filter.
 
 const (
+	// queriesPerWorkload is the maximum number of queries per workload that may be waiting for their lookup.
+	queriesPerWorkload = 256
 	// forwardsPerWorkload is the maximum number of queries per workload that may be waiting for an
 	// upstream resolver.
 	forwardsPerWorkload = 64
@@ -62,9 +64,6 @@ func (s *slots) release(workload string) {
 // "" for any address that Argon has not assigned, so that all such addresses share one limit.
 // Otherwise a guest could evade its limit by using many link-local addresses.
 func workloadAt(n layout.Network, client net.Addr) string { return memberAt(n, client).Machine }
-
-// hasOwnResolvers reports whether a client resolves outside names with name servers of its choice.
-func hasOwnResolvers(n layout.Network, client net.Addr) bool { return memberAt(n, client).OwnResolvers }
 
 // memberAt returns the interface that has the client's address, or the zero value.
 func memberAt(n layout.Network, client net.Addr) layout.Member {

@@ -3,6 +3,8 @@ package dns
 import (
 	"io"
 	"net"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,6 +47,35 @@ func TestOneWorkloadCannotHoldAllConnections(t *testing.T) {
 	if err := query("10.7.0.3"); err != nil {
 		t.Errorf("query of another workload: %v", err)
 	}
+}
+
+func TestLookupsAreSerialAndTheirQueueIsLimited(t *testing.T) {
+	s := newService(nil)
+	proceed, refused := make(chan struct{}), make(chan struct{}, queriesPerWorkload+1)
+	var running atomic.Int32
+	var queries sync.WaitGroup
+	for range queriesPerWorkload + 1 {
+		queries.Go(func() {
+			_, accepted := s.lookUp("flood", func() *dns.Msg {
+				defer running.Add(-1)
+				if running.Add(1) > 1 {
+					t.Error("two lookups run at once")
+				}
+				<-proceed
+				return nil
+			})
+			if !accepted {
+				refused <- struct{}{}
+			}
+		})
+	}
+	select {
+	case <-refused:
+	case <-time.After(time.Minute):
+		t.Error("no query was refused")
+	}
+	close(proceed)
+	queries.Wait()
 }
 
 func TestForwardingSlots(t *testing.T) {
