@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +21,7 @@ import (
 	"syscall"
 
 	"github.com/google/renameio/v2"
+	"golang.org/x/sync/errgroup"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
@@ -145,10 +147,12 @@ func Exec(ctx context.Context, command ...string) error {
 func run(ctx context.Context, cmd *exec.Cmd, command string) (stdout, stderr []byte, err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	var messages bytes.Buffer
-	cmd.Stderr = &messages
-	if stdout, err = cmd.Output(); err == nil {
-		return stdout, messages.Bytes(), nil
+	var output, messages bytes.Buffer
+	if cmd.Stderr = &messages; cmd.Stdout == nil {
+		cmd.Stdout = &output
+	}
+	if err = cmd.Run(); err == nil {
+		return output.Bytes(), messages.Bytes(), nil
 	}
 	if ctx.Err() != nil {
 		return nil, nil, fmt.Errorf("%s: %w", command, context.Cause(ctx))
@@ -169,6 +173,25 @@ func (c *Client) JSON(ctx context.Context, result any, program string, args ...s
 		return fmt.Errorf("decode output of %s %s: %w", program, strings.Join(args, " "), err)
 	}
 	return nil
+}
+
+// JSONStream is like JSON for output of any size, which decode must consume.
+func (c *Client) JSONStream(ctx context.Context, decode func(*json.Decoder) error, program string, args ...string) error {
+	cmd, command := c.Command(ctx, program, slices.Concat(args, []string{"--format", "json"})...), program+" "+strings.Join(args, " ")
+	output, sink := io.Pipe()
+	cmd.Stdout = sink
+	var decoding errgroup.Group
+	decoding.Go(func() error {
+		err := decode(json.NewDecoder(output))
+		_, _ = io.Copy(io.Discard, output) // It only lets the program finish.
+		return err
+	})
+	_, _, err := run(ctx, cmd, command)
+	_ = sink.Close() // Closing a pipe cannot fail.
+	if invalid := decoding.Wait(); err == nil && invalid != nil {
+		return fmt.Errorf("decode output of %s: %w", command, invalid)
+	}
+	return err
 }
 
 // Error is the failure of a Ceph program. Most programs exit with an errno, so callers can test for

@@ -2,6 +2,7 @@ package rbd
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -217,14 +218,49 @@ func (i image) changes(ctx context.Context, since string) ([]volume.Range, error
 	if since != "" {
 		args = append(args, "--from-snap", since)
 	}
-	var extents []struct{ Offset, Length int64 }
-	if err := i.client.JSON(ctx, &extents, "rbd", args...); err != nil {
+	var ranges []volume.Range
+	err := i.client.JSONStream(ctx, func(d *json.Decoder) (err error) {
+		ranges, err = decodeExtents(d, maxRanges)
+		return err
+	}, "rbd", args...)
+	return ranges, err
+}
+
+// maxRanges limits the memory for the changes of an image, whose guest can make every other sector an extent.
+const maxRanges = 1 << 20
+
+// decodeExtents returns at most limit sorted ranges that cover the extents in the output of rbd diff. The ranges are
+// aligned to sectors, and include the smallest gaps between the extents if there would otherwise be too many.
+func decodeExtents(d *json.Decoder, limit int) (ranges []volume.Range, _ error) {
+	if _, err := d.Token(); err != nil {
 		return nil, err
 	}
-	ranges := make([]volume.Range, len(extents))
-	for n, e := range extents {
+	for gap := int64(volume.SectorSize); d.More(); {
+		var e struct{ Offset, Length int64 }
+		if err := d.Decode(&e); err != nil {
+			return nil, err
+		}
 		const sector = volume.SectorSize
-		ranges[n] = volume.Range{Start: e.Offset / sector * sector, End: (e.Offset + e.Length + sector - 1) / sector * sector}
+		ranges = append(ranges, volume.Range{Start: e.Offset / sector * sector, End: (e.Offset + e.Length + sector - 1) / sector * sector})
+		if len(ranges) <= limit {
+			continue
+		}
+		for ranges = volume.MergeRanges(ranges); len(ranges) > limit/2; {
+			if ranges = closeGaps(ranges, gap); len(ranges) > limit/2 {
+				gap *= 2
+			}
+		}
 	}
-	return volume.MergeRanges(ranges), nil
+	_, err := d.Token()
+	return volume.MergeRanges(ranges), err
+}
+
+// closeGaps joins the sorted ranges that are at most gap bytes apart. It reuses the slice.
+func closeGaps(ranges []volume.Range, gap int64) []volume.Range {
+	for n := 1; n < len(ranges); n++ {
+		if ranges[n].Start-ranges[n-1].End <= gap {
+			ranges[n-1].End = ranges[n].Start
+		}
+	}
+	return volume.MergeRanges(ranges)
 }
