@@ -18,7 +18,7 @@ const (
 	// XenDeviceModelUser is the account that reserves the UIDs of those QEMU processes. libxl adds the
 	// domain's ID to the account's UID; see dm_restrict in xl.cfg(5).
 	XenDeviceModelUser = "xen-qemuuser-range-base"
-	// xenDeviceModelUID is above the UIDs of machines (package confine).
+	// xenDeviceModelUID starts the range that package runc leaves free above the UIDs of sandboxes.
 	xenDeviceModelUID = 0x7200_0000
 
 	xenGrubFile = "/etc/default/grub.d/zz-argon-xen.cfg"

@@ -32,9 +32,9 @@ const (
 	// unassigned (see systemd's UIDS-GIDS.md).
 	firstUser  = 0x7100_0000
 	userRanges = (0x8000_0000 - firstUser) / RangeSize
-	// sandboxRanges is the number of user ID ranges that are reserved for package sandbox. These
-	// are the lowest ranges.
-	sandboxRanges = 256
+	// reservedRanges is the number of user ID ranges that containers do not get. The lowest 256 belong to package
+	// sandbox, and the next one to Xen's device models (package install).
+	reservedRanges = 257
 )
 
 // AllocateUsers reserves a range of host user IDs that no other container on this server uses, and a
@@ -62,9 +62,9 @@ func AllocateUsers(path, id string, large ...uint32) (u Users, _ *os.File, _ err
 func lockRange(f *os.File, id string, held uint32) (first uint32, err error) {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(id)) // never fails
-	const usable = userRanges - sandboxRanges
+	const usable = userRanges - reservedRanges
 	for i := range uint32(usable) {
-		n := sandboxRanges + (h.Sum32()%usable+i)%usable
+		n := reservedRanges + (h.Sum32()%usable+i)%usable
 		if first = firstUser + n*RangeSize; first == held {
 			continue
 		}

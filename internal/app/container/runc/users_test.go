@@ -77,15 +77,15 @@ func TestFindUser(t *testing.T) {
 }
 
 func TestUsersDoNotOverlapSandboxes(t *testing.T) {
-	const firstSandbox, sandboxes = 0x7100_0000, 1 << 24 // see package sandbox
+	const firstSandbox, sandboxes, deviceModels = 0x7100_0000, 1 << 24, 1 << 15 // see packages sandbox and install
 	path := filepath.Join(t.TempDir(), "users")
-	for id := range 500 {
+	for id := range 20000 {
 		u, held, err := AllocateUsers(path, strconv.Itoa(id))
 		if err != nil {
 			t.Fatal(err)
 		}
 		_ = held.Close()
-		if u.First < firstSandbox+sandboxes || u.First >= 1<<31 {
+		if u.First < firstSandbox+sandboxes+deviceModels || u.First >= 1<<31 {
 			t.Fatalf("container %d got a range starting at %#x", id, u.First)
 		}
 	}

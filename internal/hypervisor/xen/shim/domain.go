@@ -62,7 +62,15 @@ func (s *shim) connect() error {
 	for _, n := range s.config.Spec.Networks {
 		err = errors.Join(err, s.connectNIC(n.Slot))
 	}
-	return errors.Join(err, s.connectConsole(), fence.AwaitTracked(s.life, d))
+	return errors.Join(err, s.favorDom0(s.life, s.config.Spec.Limits), s.connectConsole(), fence.AwaitTracked(s.life, d))
+}
+
+// favorDom0 raises the CPU weight of dom0 if a guest with these limits could otherwise starve it.
+func (s *shim) favorDom0(ctx context.Context, limits hypervisor.Limits) error {
+	if args := xl.Dom0Args(s.config.Scheduler, limits); args != nil {
+		return xl.Run(ctx, args...)
+	}
+	return nil
 }
 
 // reboot replaces the domain, because Xen cannot restart one.
@@ -159,6 +167,9 @@ func (s *shim) setLimits(ctx context.Context, limits hypervisor.Limits) error {
 		return nil
 	}
 	spec.Limits = limits
+	if err := s.favorDom0(ctx, limits); err != nil {
+		return err
+	}
 	if err := xl.Run(ctx, xl.SchedulerArgs(s.config.Scheduler, s.id.String(), spec)...); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package xl
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -129,6 +130,15 @@ func NIC(n hypervisor.Network) []string {
 // SchedulerArgs returns the xl command that applies a guest's CPU limits to its domain.
 func SchedulerArgs(scheduler, domain string, s hypervisor.Spec) []string {
 	return []string{"sched-" + scheduler, "-d", domain, "-w", fmt.Sprint(weight(s.Limits)), "-c", fmt.Sprint(cpuCap(s))}
+}
+
+// Dom0Args returns the xl command that keeps a guest with these limits from outweighing dom0, which serves the disks of
+// all guests and renews the server's lease. It returns nil if Xen's default does that.
+func Dom0Args(scheduler string, l hypervisor.Limits) []string {
+	if weight(l) <= weight(hypervisor.Limits{}) {
+		return nil
+	}
+	return []string{"sched-" + scheduler, "-d", "0", "-w", fmt.Sprint(math.MaxUint16)}
 }
 
 // weight converts a CPU weight, whose default is 100, to Xen's scale, whose default is 256.

@@ -100,3 +100,11 @@ func TestStripConfig(t *testing.T) {
 		}
 	}
 }
+
+func TestNoGuestOutweighsDom0(t *testing.T) {
+	for weight, want := range map[uint32]string{0: "", 100: "", 101: "sched-credit2 -d 0 -w 65535"} {
+		if got := strings.Join(Dom0Args("credit2", hypervisor.Limits{CPUWeight: weight}), " "); got != want {
+			t.Errorf("weight %d: got %q, want %q", weight, got, want)
+		}
+	}
+}
