@@ -105,8 +105,8 @@ type Env struct {
 	Now   func() time.Time
 	Log   *slog.Logger
 
-	// Imports counts the imports in progress by project. If it is nil, imports are not limited.
-	Imports *peerlimit.Counter
+	// Imports and Exports count the transfers in progress by project. A nil counter means no limit.
+	Imports, Exports *peerlimit.Counter
 }
 
 // Disks adds disks to this server.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -68,19 +69,28 @@ func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
 // ProgressInterval bounds how often an import reports its progress.
 const ProgressInterval = 200 * time.Millisecond
 
-// maxTenantImports limits the concurrent imports of one project on one server. A small compressed file
-// can make each of them hold a decompression window of 128 MiB.
-const maxTenantImports = 8
+// maxTenantTransfers limits the concurrent imports, and the concurrent exports, of one project on one server. A small
+// compressed file can make an import hold a decompression window of 128 MiB, and an export from Ceph runs two processes.
+const maxTenantTransfers = 8
 
 // BeginImport counts an import toward the project's limit until end is called. Cluster admins have no limit.
 func (env *Env) BeginImport(ctx context.Context) (end func(), err error) {
-	if env.Imports == nil || IsClusterAdmin(ctx, env.CachedState(ctx)) {
+	return env.beginTransfer(ctx, env.Imports, "imports")
+}
+
+// BeginExport is like BeginImport, for an export.
+func (env *Env) BeginExport(ctx context.Context) (end func(), err error) {
+	return env.beginTransfer(ctx, env.Exports, "exports")
+}
+
+func (env *Env) beginTransfer(ctx context.Context, open *peerlimit.Counter, what string) (end func(), err error) {
+	if open == nil || IsClusterAdmin(ctx, env.CachedState(ctx)) {
 		return func() {}, nil
 	}
 	project := record.ProjectName(ProjectFrom(ctx))
-	if !env.Imports.Acquire(project, 1, maxTenantImports) {
-		return nil, Errorf(ReasonTooMany, "project %s: too many imports in progress on this server (limit %d)",
-			project, maxTenantImports)
+	if !open.Acquire(project, 1, maxTenantTransfers) {
+		return nil, Errorf(ReasonTooMany, "project %s: too many %s in progress on this server (limit %d)",
+			project, what, maxTenantTransfers)
 	}
-	return func() { env.Imports.Release(project, 1) }, nil
+	return func() { open.Release(project, 1) }, nil
 }

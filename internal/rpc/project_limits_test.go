@@ -28,6 +28,14 @@ func TestConcurrentImportsAreLimited(t *testing.T) {
 	}
 }
 
+func TestConcurrentExportsAreLimited(t *testing.T) {
+	w := newTenants(t)
+	w.addVolume("db")
+	w.env.Exports = &peerlimit.Counter{}
+	w.env.Exports.Acquire("default", 8, 8)
+	w.member("editor", authz.Editor, "default").fails("too many exports", "ExportVolume", `{"volume": "db", "format": "raw"}`)
+}
+
 func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {
 	w := newTenants(t)
 	editor := w.member("editor", authz.Editor, "default")

@@ -53,6 +53,11 @@ func (s Service) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	if req.GetSince() != "" && req.GetFormat() != formatStream {
 		return resource.Invalidf("volume %s: an incremental export requires the stream format", req.GetVolume())
 	}
+	end, err := s.Env.BeginExport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	if req.GetSnapshot() == "" {
 		name, remove, err := TemporarySnapshot(ctx, s.Env, s.Freezer, req.GetVolume(), "", "export")
 		if err != nil {
