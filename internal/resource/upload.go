@@ -20,26 +20,39 @@ type upload[H any] interface {
 	GetData() []byte
 }
 
-// UploadReader reads the data that follows the header in an import stream.
-type UploadReader[H any, M upload[H]] struct {
-	Receive func() (M, error)
-	rest    []byte
+// ChunkReader is an io.Reader for data that arrives in messages.
+type ChunkReader struct {
+	// Next returns the data of the next message, which may be empty.
+	Next func() ([]byte, error)
+	rest []byte
 }
 
-func (r *UploadReader[H, M]) Read(p []byte) (int, error) {
+// Read implements io.Reader. It returns the errors of Next.
+func (r *ChunkReader) Read(p []byte) (int, error) {
 	for len(r.rest) == 0 {
-		m, err := r.Receive()
+		data, err := r.Next()
 		if err != nil {
-			return 0, UnwrapEOF(err)
+			return 0, err
 		}
-		if m.GetHeader() != nil {
-			return 0, Invalidf("import stream has more than one header")
-		}
-		r.rest = m.GetData()
+		r.rest = data
 	}
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
+}
+
+// UploadReader reads the data that follows the header in an import stream.
+func UploadReader[H any, M upload[H]](receive func() (M, error)) io.Reader {
+	return &ChunkReader{Next: func() ([]byte, error) {
+		m, err := receive()
+		if err != nil {
+			return nil, UnwrapEOF(err)
+		}
+		if m.GetHeader() != nil {
+			return nil, Invalidf("import stream has more than one header")
+		}
+		return m.GetData(), nil
+	}}
 }
 
 // UnwrapEOF converts a stream error to an io.Reader error. Connect wraps io.EOF at the end of the

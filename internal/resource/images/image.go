@@ -85,7 +85,7 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 		defer file.Close()
 		req.URL, req.Data = "", file
 	} else if req.URL == "" {
-		req.Data = &resource.UploadReader[argonv1.ImportImageRequest_Header, *argonv1.ImportImageRequest]{Receive: stream.Receive}
+		req.Data = resource.UploadReader[argonv1.ImportImageRequest_Header, *argonv1.ImportImageRequest](stream.Receive)
 	}
 	if req.Login, err = s.loginForURL(ctx, st, req.URL); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -60,28 +61,18 @@ func OpenDisplay(ctx context.Context, env *resource.Env, name string) (io.ReadWr
 		cancel()
 		return nil, err
 	}
-	return &remoteDisplay{stream: there, cancel: cancel}, nil
+	output := &resource.ChunkReader{Next: func() ([]byte, error) {
+		res, err := there.Receive()
+		return res.GetData(), err
+	}}
+	return &remoteDisplay{Reader: output, stream: there, cancel: cancel}, nil
 }
 
 // remoteDisplay is the display of a guest on another server.
 type remoteDisplay struct {
+	io.Reader
 	stream peer.Stream[argonv1.DisplayRequest, argonv1.DisplayResponse]
 	cancel context.CancelFunc
-	rest   []byte
-}
-
-// Read implements io.Reader.
-func (r *remoteDisplay) Read(p []byte) (int, error) {
-	for len(r.rest) == 0 {
-		m, err := r.stream.Receive()
-		if err != nil {
-			return 0, err
-		}
-		r.rest = m.GetData()
-	}
-	n := copy(p, r.rest)
-	r.rest = r.rest[n:]
-	return n, nil
 }
 
 // Write implements io.Writer.
@@ -117,12 +108,10 @@ func (s Service) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest,
 	if err != nil {
 		return s.Env.GuestError(m, "screen", err)
 	}
-	for len(picture) > 0 {
-		n := min(len(picture), screenshotChunkSize)
-		if err := stream.Send(&argonv1.ScreenshotResponse{Data: picture[:n]}); err != nil {
+	for chunk := range slices.Chunk(picture, screenshotChunkSize) {
+		if err := stream.Send(&argonv1.ScreenshotResponse{Data: chunk}); err != nil {
 			return err
 		}
-		picture = picture[n:]
 	}
 	return nil
 }

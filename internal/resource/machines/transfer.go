@@ -453,16 +453,15 @@ type exportWriter struct {
 // Write implements io.Writer.
 func (w *exportWriter) Write(p []byte) (int, error) {
 	sent := 0
-	for sent < len(p) {
-		n := min(len(p)-sent, volumes.ExportChunkSize)
-		w.done += int64(n)
+	for chunk := range slices.Chunk(p, volumes.ExportChunkSize) {
+		w.done += int64(len(chunk))
 		err := w.stream.Send(&argonv1.ExportMachineResponse{
-			Phase: "sending", DoneBytes: uint64(w.done), TotalBytes: uint64(w.total), Data: p[sent : sent+n],
+			Phase: "sending", DoneBytes: uint64(w.done), TotalBytes: uint64(w.total), Data: chunk,
 		})
 		if err != nil {
 			return sent, err
 		}
-		sent += n
+		sent += len(chunk)
 	}
 	return sent, nil
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
-	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -360,7 +359,12 @@ func modifiedBetween(ctx context.Context, env *resource.Env, volume, since, unti
 		return false, err
 	}
 	defer there.Close()
-	r, err := stream.NewReader(&exportReader{responses: there})
+	r, err := stream.NewReader(&resource.ChunkReader{Next: func() ([]byte, error) {
+		if !there.Receive() {
+			return nil, cmp.Or(there.Err(), io.EOF)
+		}
+		return there.Msg().GetData(), nil
+	}})
 	if err == nil {
 		_, err = r.Next()
 	}
@@ -381,25 +385,4 @@ func ignoreError(err, expected error) error {
 		return nil
 	}
 	return err
-}
-
-// exportReader reads the data of another server's export.
-type exportReader struct {
-	responses peer.Responses[argonv1.ExportVolumeResponse]
-	rest      []byte
-}
-
-func (r *exportReader) Read(p []byte) (int, error) {
-	for len(r.rest) == 0 {
-		if !r.responses.Receive() {
-			if err := r.responses.Err(); err != nil {
-				return 0, err
-			}
-			return 0, io.EOF
-		}
-		r.rest = r.responses.Msg().GetData()
-	}
-	n := copy(p, r.rest)
-	r.rest = r.rest[n:]
-	return n, nil
 }

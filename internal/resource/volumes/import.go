@@ -60,7 +60,7 @@ func (s Service) ImportVolume(ctx context.Context, from importVolumeStream) erro
 			Progress: &argonv1.Progress{Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total)},
 		})
 	})}
-	upload := &resource.UploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest]{Receive: from.Receive}
+	upload := resource.UploadReader[argonv1.ImportVolumeRequest_Header, *argonv1.ImportVolumeRequest](from.Receive)
 	data := bufio.NewReaderSize(upload, 64<<10)
 	head, err := data.Peek(8)
 	if err != nil && !errors.Is(err, io.EOF) {
