@@ -11,8 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file has the code that all imports share: reading the data that a caller streams, and
-// reporting progress.
+// This file reads streamed data, reports the progress of transfers, and limits concurrent imports.
 
 // upload is a message in an import stream. It carries either a header or data.
 type upload[H any] interface {
@@ -64,9 +63,9 @@ func UnwrapEOF(err error) error {
 	return err
 }
 
-// ThrottleProgress returns a function that sends import progress on each phase change, and
-// otherwise at most once per ProgressInterval. It ignores send errors, because a broken stream is
-// detected when the data is read.
+// ThrottleProgress returns a function that sends progress on each phase change, and otherwise at
+// most once per ProgressInterval. It ignores send errors, because a broken stream is detected when
+// the data is transferred.
 func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
 	var last time.Time
 	var phase string
@@ -79,7 +78,7 @@ func ThrottleProgress(send func(image.Progress) error) func(image.Progress) {
 	}
 }
 
-// ProgressInterval bounds how often an import reports its progress.
+// ProgressInterval bounds how often an import or an export reports its progress.
 const ProgressInterval = 200 * time.Millisecond
 
 // maxTenantTransfers limits the concurrent imports, and the concurrent exports, of one project on one server. A small

@@ -10,7 +10,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -210,7 +209,11 @@ func export(ctx context.Context, env *resource.Env, e exportPlan, to exportStrea
 	if err != nil {
 		return err
 	}
-	progress := &exportProgress{to: to}
+	progress := resource.ThrottleProgress(func(g image.Progress) error {
+		return to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Progress{Progress: &argonv1.Progress{
+			Phase: g.Phase, DoneBytes: uint64(g.Done), TotalBytes: uint64(g.Total),
+		}}})
+	})
 	switch e.format {
 	case formatRaw:
 		out := &rawSink{to: to}
@@ -225,8 +228,8 @@ func export(ctx context.Context, env *resource.Env, e exportPlan, to exportStrea
 	if err != nil {
 		return err
 	}
-	err = stream.Walk(ctx, view, h.Size, h.Base.Generation, w, func(done int64) { progress.report("exporting", done, h.Size) })
-	if err != nil {
+	report := func(done int64) { progress(image.Progress{Phase: "exporting", Done: done, Total: h.Size}) }
+	if err := stream.Walk(ctx, view, h.Size, h.Base.Generation, w, report); err != nil {
 		return err
 	}
 	return w.Close()
@@ -235,13 +238,11 @@ func export(ctx context.Context, env *resource.Env, e exportPlan, to exportStrea
 // exportQCOW2 builds the qcow2 file locally before sending it, because the format is not written
 // sequentially.
 func exportQCOW2(
-	ctx context.Context, env *resource.Env, view resource.SnapshotView, size int64, to exportStream,
-	progress *exportProgress,
+	ctx context.Context, env *resource.Env, view resource.SnapshotView, size int64, to exportStream, progress func(image.Progress),
 ) error {
-	fill := func(f *os.File) error {
-		return stream.Walk(ctx, view, size, 0, fileSink{f}, func(done int64) { progress.report("reading", done, size) })
-	}
-	f, err := env.Images.QCOW2(ctx, size, fill, func(g image.Progress) { progress.report(g.Phase, g.Done, g.Total) })
+	report := func(done int64) { progress(image.Progress{Phase: "reading", Done: done, Total: size}) }
+	fill := func(f *os.File) error { return stream.Walk(ctx, view, size, 0, fileSink{f}, report) }
+	f, err := env.Images.QCOW2(ctx, size, fill, progress)
 	if err != nil {
 		return err
 	}
@@ -311,24 +312,6 @@ func (s fileSink) Data(off int64, p []byte) error {
 }
 
 func (fileSink) Zeros(int64, int64) error { return nil }
-
-// exportProgress sends rate-limited progress reports to the caller. It ignores send errors, which
-// surface when data is sent.
-type exportProgress struct {
-	to    exportStream
-	last  time.Time
-	phase string
-}
-
-func (e *exportProgress) report(phase string, done, total int64) {
-	if e.phase == phase && time.Since(e.last) < resource.ProgressInterval {
-		return
-	}
-	e.last, e.phase = time.Now(), phase
-	_ = e.to.Send(&argonv1.ExportVolumeResponse{Part: &argonv1.ExportVolumeResponse_Progress{Progress: &argonv1.Progress{
-		Phase: phase, DoneBytes: uint64(done), TotalBytes: uint64(total),
-	}}})
-}
 
 // modifiedBetween reports whether a volume's data changed between two snapshots. It asks another
 // server if this one does not have the data.
