@@ -1,6 +1,7 @@
 package resource
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -259,8 +260,5 @@ func NotMember(l Local) error {
 		return Errorf(ReasonNoCluster, "this server is not part of a cluster").
 			Suggest(Remedy(ActionCreate, "cluster", ""), Remedy(ActionJoin, "cluster", ""))
 	}
-	if detail == "" {
-		detail = "this server is still starting: try again"
-	}
-	return Errorf(ReasonUnavailable, "%s", detail)
+	return Errorf(ReasonUnavailable, "%s", cmp.Or(detail, "this server is still starting: try again"))
 }

@@ -139,8 +139,8 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // IsUnavailable reports whether err says that a server or the quorum is unavailable.
 func IsUnavailable(err error) bool {
-	var e *Error
-	return errors.As(err, &e) && (e.Detail.GetReason() == ReasonUnavailable || e.Detail.GetReason() == ReasonNoQuorum)
+	reason := DetailOf(err).GetReason()
+	return reason == ReasonUnavailable || reason == ReasonNoQuorum
 }
 
 // NewError returns err with the given detail.
@@ -173,8 +173,7 @@ func Classify(ctx context.Context, err error) argonv1.ErrorReason {
 
 // PrefixError prefixes the message of err with its subject, preserving the reason code.
 func PrefixError(what string, err error) error {
-	var coded *Error
-	if errors.As(err, &coded) {
+	if coded, ok := errors.AsType[*Error](err); ok {
 		return WithMessage(coded, fmt.Sprintf("%s: %s", what, coded.Error()))
 	}
 	return fmt.Errorf("%s: %w", what, err)

@@ -122,28 +122,19 @@ func MatchesAny[E comparable](value E, wanted []E) bool {
 	return len(wanted) == 0 || slices.Contains(wanted, value)
 }
 
-// ServerID resolves the server name in a list filter to an ID. It returns "" if name is empty.
-func ServerID(st *catalog.State, name string) (string, error) {
+// FilterID resolves the name in a list filter to an ID. It returns "" if name is empty.
+func FilterID[R interface {
+	comparable
+	record.Named
+}](records *catalog.Records[R], kind, name string) (string, error) {
 	if name == "" {
 		return "", nil
 	}
-	s, ok := ByName(&st.Servers, name)
+	r, ok := ByName(records, name)
 	if !ok {
-		return "", NotFound("server", name)
+		return "", NotFound(kind, name)
 	}
-	return s.GetMeta().GetId(), nil
-}
-
-// MachineID resolves the machine name in a list filter to an ID. It returns "" if name is empty.
-func MachineID(st *catalog.State, name string) (string, error) {
-	if name == "" {
-		return "", nil
-	}
-	m, ok := ByName(&st.Machines, name)
-	if !ok {
-		return "", NotFound("machine", name)
-	}
-	return m.GetMeta().GetId(), nil
+	return r.GetMeta().GetId(), nil
 }
 
 // MapViews converts records to their API views.

@@ -39,10 +39,11 @@ func IsVolumeOn(v *catalogv1.Volume, serverID string) bool {
 		slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetServerId() == serverID })
 }
 
-func NamesOf(volumes []*catalogv1.Volume) []string {
-	names := make([]string, len(volumes))
-	for i, v := range volumes {
-		names[i] = v.GetMeta().GetName()
+// NamesOf returns the names of the records.
+func NamesOf[R record.Named](records []R) []string {
+	names := make([]string, len(records))
+	for i, r := range records {
+		names[i] = r.GetMeta().GetName()
 	}
 	return names
 }

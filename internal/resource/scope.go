@@ -19,10 +19,7 @@ import (
 
 // VoterNames returns the names of the voters, as in "s1, s2 or s3".
 func VoterNames(st *catalog.State) string {
-	var names []string
-	for _, s := range st.Voters() {
-		names = append(names, s.GetMeta().GetName())
-	}
+	names := NamesOf(st.Voters())
 	slices.Sort(names)
 	return english.WordSeries(names, "or")
 }

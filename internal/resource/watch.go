@@ -71,12 +71,7 @@ func (env *Env) awaitChange(ctx context.Context, changed <-chan struct{}) error 
 	for {
 		select {
 		case <-changed:
-			select {
-			case <-time.After(watchThrottle):
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
+			return backoff.Sleep(ctx, watchThrottle)
 		case <-time.After(quorumCheckInterval):
 			if _, err := env.CurrentState(ctx); err != nil {
 				return err

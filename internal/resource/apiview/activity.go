@@ -143,10 +143,8 @@ func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 }
 
 func replicaName(st *catalog.State, v *catalogv1.Volume, id uint32) string {
-	for _, r := range v.GetReplicas() {
-		if r.GetId() == id {
-			return "server " + resource.ServerName(st, r.GetServerId())
-		}
+	if r := record.Replica(v, id); r != nil {
+		return "server " + resource.ServerName(st, r.GetServerId())
 	}
 	return fmt.Sprintf("replica %d", id)
 }

@@ -78,8 +78,8 @@ func runSteps(st *catalog.State, app *catalogv1.App, steps ...func(*catalog.Stat
 // asAppError rewords an error from the validation code that apps share with machines, so that the
 // error names the app or the share.
 func asAppError(app *catalogv1.App, err error) error {
-	var coded *resource.Error
-	if !errors.As(err, &coded) {
+	coded, ok := errors.AsType[*resource.Error](err)
+	if !ok {
 		return err
 	}
 	is := resourceOf(app)

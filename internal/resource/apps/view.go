@@ -39,7 +39,7 @@ func View(st *catalog.State, app *catalogv1.App) *argonv1.App {
 	}
 	c := app.GetSpec().GetTemplate().GetContainer()
 	v.Status.UsesImageHealthCheck = !appplan.HasProbe(c.GetHealth()) && appplan.HealthCheck(st, c, app.GetSpec().GetJob() != nil) != nil
-	if record.FormatEnum(app.GetDesired()) == "running" {
+	if app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		v.Status.DesiredInstances = uint32(len(appplan.Slots(st, app)))
 	}
 	instances := slices.SortedFunc(st.InstancesOf(app.GetMeta().GetId()), func(a, b *catalogv1.Machine) int {

@@ -332,10 +332,7 @@ func (s Service) saveSettings(
 }
 
 func (s Service) CreateToken(ctx context.Context, req *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {
-	ttl := req.GetTtl().AsDuration()
-	if ttl == 0 {
-		ttl = defaultTokenTTL
-	}
+	ttl := cmp.Or(req.GetTtl().AsDuration(), defaultTokenTTL)
 	if ttl > maxTokenTTL {
 		return nil, resource.Invalidf("invalid token TTL %v (limit %v)", ttl, maxTokenTTL)
 	}
@@ -394,10 +391,7 @@ func (s Service) IssueClientCertificate(
 	if err := resource.CheckName("client", req.GetName()); err != nil {
 		return nil, err
 	}
-	ttl := req.GetTtl().AsDuration()
-	if ttl == 0 {
-		ttl = defaultClientTTL
-	}
+	ttl := cmp.Or(req.GetTtl().AsDuration(), defaultClientTTL)
 	if ttl < 0 || ttl > maxClientTTL {
 		return nil, resource.Invalidf("invalid client certificate TTL %v (limit %v)", ttl, maxClientTTL)
 	}

@@ -1,6 +1,7 @@
 package clusters
 
 import (
+	"cmp"
 	"context"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -22,10 +23,6 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 	if _, err := s.Env.CurrentState(ctx); err != nil {
 		return nil, err
 	}
-	limit := int(req.GetLimit())
-	if limit == 0 {
-		limit = defaultEventLimit
-	}
 	of, err := eventFilter(ctx, s.Env, req.GetKind(), req.GetName(), req.GetServer())
 	if err != nil {
 		return nil, err
@@ -39,7 +36,7 @@ func (s Events) ListEvents(ctx context.Context, req *argonv1.ListEventsRequest) 
 	if of.Before, err = resource.ReadToken(req.GetPageToken()); err != nil {
 		return nil, err
 	}
-	limit = min(limit, catalog.MaxEvents)
+	limit := min(cmp.Or(int(req.GetLimit()), defaultEventLimit), catalog.MaxEvents)
 	events, err := eventStore(s.Env, of).List(ctx, limit+1, of) // the extra event reveals whether there is another page
 	res := &argonv1.ListEventsResponse{Events: events}
 	if len(events) > limit {
@@ -99,12 +96,7 @@ func eventFilter(ctx context.Context, env *resource.Env, kind, name, server stri
 	if kind == record.AuditKind && rights.Highest() < authz.Admin {
 		return of, resource.Errorf(resource.ReasonNotAllowed, "reading the audit log requires the admin role")
 	}
-	if server != "" {
-		s, ok := resource.ByName(&env.View.State().Servers, server)
-		if !ok {
-			return of, resource.NotFound("server", server)
-		}
-		of.ServerID = s.GetMeta().GetId()
-	}
-	return of, nil
+	var err error
+	of.ServerID, err = resource.FilterID(&env.View.State().Servers, catalog.KindServer, server)
+	return of, err
 }

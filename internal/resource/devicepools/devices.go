@@ -21,7 +21,7 @@ func (s Service) ListHostDevices(
 	if err != nil {
 		return nil, err
 	}
-	only, err := resource.ServerID(st, req.GetServer())
+	only, err := resource.FilterID(&st.Servers, catalog.KindServer, req.GetServer())
 	if err != nil {
 		return nil, err
 	}

@@ -483,7 +483,7 @@ func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheck
 	if err != nil {
 		return nil, err
 	}
-	machine, err := resource.MachineID(st, req.GetMachine())
+	machine, err := resource.FilterID(&st.Machines, catalog.KindMachine, req.GetMachine())
 	if err != nil {
 		return nil, err
 	}

@@ -290,10 +290,7 @@ func CheckNoFloatingIPs(is resource.Object, addresses []*catalogv1.FloatingIP) e
 	if len(addresses) == 0 {
 		return nil
 	}
-	var names []string
-	for _, a := range addresses {
-		names = append(names, a.GetMeta().GetName())
-	}
+	names := resource.NamesOf(addresses)
 	slices.Sort(names)
 	return resource.Errorf(resource.ReasonInUse, "%s is used by floating IP %s: remove the floating IP first",
 		is, strings.Join(names, ", "))

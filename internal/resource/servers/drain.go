@@ -25,10 +25,7 @@ const maxParallel = 64
 
 // DrainServer returns once the drain is recorded. Calling it again updates the drain's options.
 func (s Service) DrainServer(ctx context.Context, req *argonv1.DrainServerRequest) (*argonv1.DrainServerResponse, error) {
-	parallel := req.GetParallel()
-	if parallel == 0 {
-		parallel = record.DefaultParallel
-	}
+	parallel := cmp.Or(req.GetParallel(), record.DefaultParallel)
 	if parallel > maxParallel {
 		return nil, resource.Invalidf("server %s: cannot move %d machines in parallel: at most %d", req.GetName(), parallel, maxParallel)
 	}

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -78,12 +79,7 @@ func holdFreeze(ctx context.Context, cancel context.CancelFunc, hold func(contex
 		thaw()
 	})
 	return freeze{ended, func() bool {
-		held := true
-		select {
-		case <-ended:
-			held = false
-		default:
-		}
+		held := !chans.IsClosed(ended)
 		cancel()
 		holding.Wait()
 		return held

@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/panics"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -72,7 +73,7 @@ func (w Watcher) stream(
 	feed, d := w.Env.View.Feed(), newDiffer(time.Now)
 	defer feed.Close()
 	var lastSent time.Time
-	for ok := true; ok; ok = sleep(ctx, flushInterval) {
+	for ok := true; ok; ok = backoff.Sleep(ctx, flushInterval) == nil {
 		st, changes := feed.Take()
 		res := d.diff(newViewer(st, resource.RightsOf(ctx, st)), changes)
 		res.Synced = lastSent.IsZero()
@@ -110,7 +111,7 @@ func (w Watcher) followStatus(
 	ctx context.Context, last *argonv1.StatusResponse, changed <-chan struct{}, out chan<- *argonv1.StatusResponse,
 ) {
 	read, rested := time.Now(), time.Now()
-	for sleep(ctx, pollInterval) {
+	for backoff.Sleep(ctx, pollInterval) == nil {
 		silent := w.Env.View.Behind() > silenceLimit
 		quorumChanged := silent != (last.GetState() == argonv1.ClusterState_CLUSTER_STATE_NO_QUORUM)
 		catalogChanged := changed != w.Env.View.Changed() && time.Now().After(rested)
@@ -133,7 +134,7 @@ func (w Watcher) followEvents(ctx context.Context, out chan<- *argonv1.Event) {
 		return resource.RightsOf(ctx, st).ReadsEvent(st, e) // A2
 	}}
 	// Starting the watch requires quorum. Once started, the watch survives outages.
-	for ok := true; ok; ok = sleep(ctx, pollInterval) {
+	for ok := true; ok; ok = backoff.Sleep(ctx, pollInterval) == nil {
 		err := w.Env.Store.Events.Watch(ctx, eventBacklog, filter, nil, func(e *argonv1.Event) error { return deliver(ctx, out, e) })
 		w.Env.Log.Debug("event watch ended", "err", err)
 	}
@@ -145,15 +146,5 @@ func deliver[T any](ctx context.Context, out chan<- T, v T) error {
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
-	}
-}
-
-// sleep waits for d, and reports whether ctx is still live.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
