@@ -179,7 +179,7 @@ func (s Service) RestartApp(ctx context.Context, req *argonv1.RestartAppRequest)
 func (s Service) change(
 	ctx context.Context, req resource.RecordRequest, change func(*catalog.State, *catalogv1.App) error,
 ) (*argonv1.App, error) {
-	return s.write(ctx, req.GetName(), func(st *catalog.State, txn *catalog.Txn) error {
+	st, err := s.Env.UpdateAndRead(ctx, func(st *catalog.State, txn *catalog.Txn) error {
 		old, err := appOf(st, req)
 		if err != nil {
 			return err
@@ -190,17 +190,12 @@ func (s Service) change(
 		}
 		return standard.Write{Env: s.Env, State: st, Txn: txn}.Put(ctx, Kind(), old, app)
 	})
-}
-
-// write commits a transaction and then returns the named app in its API form.
-func (s Service) write(ctx context.Context, name string, plan func(*catalog.State, *catalog.Txn) error) (*argonv1.App, error) {
-	st, err := s.Env.UpdateAndRead(ctx, plan)
 	if err != nil {
 		return nil, err
 	}
-	app, ok := resource.ByName(&st.Apps, name)
+	app, ok := resource.ByName(&st.Apps, req.GetName())
 	if !ok {
-		return nil, resource.NotFound("app", name)
+		return nil, resource.NotFound("app", req.GetName())
 	}
 	return View(st, app), nil
 }

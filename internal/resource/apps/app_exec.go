@@ -57,7 +57,11 @@ func (s Service) ExecInApp(ctx context.Context, stream machines.ExecStream) erro
 // runningInstance returns the app's running instance with the given number. For number 0 it returns
 // any running instance, preferring a local one.
 func runningInstance(ctx context.Context, env *resource.Env, app string, number uint32) (*catalogv1.Machine, error) {
-	instances, err := lookupInstances(ctx, env, app, number)
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	instances, err := findInstances(st, app, number)
 	if err != nil {
 		return nil, err
 	}

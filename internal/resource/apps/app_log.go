@@ -99,16 +99,7 @@ func (s Service) logSources(ctx context.Context, req *argonv1.ReadAppLogRequest)
 	return instances, err
 }
 
-// lookupInstances returns an app's instances, or only the one with the given number if it is not
-// zero.
-func lookupInstances(ctx context.Context, env *resource.Env, app string, number uint32) ([]*catalogv1.Machine, error) {
-	st, err := env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return findInstances(st, app, number)
-}
-
+// findInstances returns an app's instances, or only the one with the given number if it is not zero.
 func findInstances(st *catalog.State, app string, number uint32) ([]*catalogv1.Machine, error) {
 	var copies []*catalogv1.Machine
 	if found, ok := resource.ByName(&st.Apps, app); ok {

@@ -122,10 +122,6 @@ func errWrongPassword() error {
 	return resource.Errorf(resource.ReasonLoginFailed, "wrong user name or password")
 }
 
-func errWrongCode() error {
-	return resource.Errorf(resource.ReasonLoginFailed, "the TOTP code is wrong or has already been used: wait for the next code")
-}
-
 func (s Service) verifyPassword(ctx context.Context, login *argonv1.PasswordLogin) (proof, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
@@ -165,7 +161,7 @@ func (s Service) consumeCode(ctx context.Context, st *catalog.State, u *catalogv
 	}
 	step, ok := authn.VerifyTOTP(string(key), code, u.GetTotpStep(), s.Env.Now())
 	if !ok {
-		return errWrongCode()
+		return resource.Errorf(resource.ReasonLoginFailed, "the TOTP code is wrong or has already been used: wait for the next code")
 	}
 	s.Limiter.Refund(bucket)
 	u.TotpStep = step

@@ -33,8 +33,11 @@ func (s Service) Console(ctx context.Context, stream consoleStream) error {
 		return err
 	}
 	if !here {
-		ctx = resource.Pin(ctx, catalog.KindMachine, m.GetMeta())
-		return forwardConsole(ctx, s.Env, stream, first, m.GetAssignment().GetServerId())
+		there, err := s.Env.Peers.Machines(m.GetAssignment().GetServerId())
+		if err != nil {
+			return err
+		}
+		return resource.ProxyStream(resource.Pin(ctx, catalog.KindMachine, m.GetMeta()), stream, first, there.Console)
 	}
 	console, err := s.Env.Consoles.Open(ctx, m.GetMeta().GetId())
 	if err != nil {
@@ -108,7 +111,7 @@ type resumedConsole struct {
 const historySize = 64 << 10
 
 func (r *resumedConsole) Read(p []byte) (int, error) {
-	for r.shown != nil {
+	if r.shown != nil {
 		history := make([]byte, historySize)
 		n, err := r.ReadWriteCloser.Read(history)
 		r.rest = history[:n]
@@ -165,13 +168,4 @@ func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive f
 			return nil // the guest exited or the caller disconnected
 		}
 	}
-}
-
-// forwardConsole proxies the stream to the server that runs the machine.
-func forwardConsole(ctx context.Context, env *resource.Env, stream consoleStream, first *argonv1.ConsoleRequest, serverID string) error {
-	machines, err := env.Peers.Machines(serverID)
-	if err != nil {
-		return err
-	}
-	return resource.ProxyStream(ctx, stream, first, machines.Console)
 }

@@ -309,21 +309,17 @@ func createVolumes(
 }
 
 func fillVolumes(ctx context.Context, uris []string, given []*image.Received, report func(image.Progress)) error {
+	copying := func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 	n := 0
 	for _, g := range given {
 		for i := range g.Disks() {
-			if err := g.WriteDisk(ctx, i, uris[n], copying(report)); err != nil {
+			if err := g.WriteDisk(ctx, i, uris[n], copying); err != nil {
 				return fmt.Errorf("write disk %d: %w", n+1, err)
 			}
 			n++
 		}
 	}
 	return nil
-}
-
-// copying wraps a progress callback so that a conversion is reported as the "copying" phase.
-func copying(report func(image.Progress)) func(image.Progress) {
-	return func(x image.Progress) { report(image.Progress{Phase: "copying", Done: x.Done, Total: x.Total}) }
 }
 
 // dropVolumes removes the volumes that a failed import created.
@@ -341,15 +337,6 @@ func dropVolumes(ctx context.Context, env *resource.Env, disks []*catalogv1.Volu
 		}
 		return nil
 	})
-}
-
-// warnOfDirectBoot sends a warning if the machine boots a kernel that is not on its disks.
-func warnOfDirectBoot(m *catalogv1.Machine, stream resource.Sender[argonv1.ExportMachineResponse]) error {
-	if m.GetSpec().GetDirectBoot() == nil {
-		return nil
-	}
-	const warning = "the export omits the machine's kernel, initrd and kernel command line, and may not boot"
-	return stream.Send(&argonv1.ExportMachineResponse{Phase: "converting", Warnings: []string{warning}})
 }
 
 // ExportMachine streams a stopped machine's disks as one file. If the machine is started during the
@@ -400,8 +387,11 @@ func (s Service) ExportMachine(
 		CPUs: int(m.GetSpec().GetCpus()), MemoryBytes: int64(m.GetSpec().GetMemoryBytes()),
 		Firmware: cmp.Or(record.FormatEnum(m.GetSpec().GetFirmware()), "bios"),
 	}}
-	if err := warnOfDirectBoot(m, stream); err != nil {
-		return err
+	if m.GetSpec().GetDirectBoot() != nil {
+		const warning = "the export omits the machine's kernel, initrd and kernel command line, and may not boot"
+		if err := stream.Send(&argonv1.ExportMachineResponse{Phase: "converting", Warnings: []string{warning}}); err != nil {
+			return err
+		}
 	}
 	var packed *image.Packed
 	err = withAllAttached(ctx, s.Env, disks, nil, func(ctx context.Context, uris []string) (err error) {

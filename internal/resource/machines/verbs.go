@@ -39,10 +39,7 @@ func (s Service) ResetMachine(ctx context.Context, req *argonv1.ResetMachineRequ
 			res, err = machines.ResetMachine(ctx, req)
 			return err
 		})
-		if err != nil {
-			return nil, err
-		}
-		return res, nil
+		return res, err
 	}
 	if err := s.Env.Guests.Reset(ctx, m.GetMeta().GetId()); err != nil {
 		return nil, s.Env.GuestError(m, "reset", err)

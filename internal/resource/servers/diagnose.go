@@ -43,12 +43,19 @@ type diagnosticFile struct {
 // Diagnose streams a server's diagnostic files. A failure to produce one file does not affect the
 // others.
 func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream resource.Sender[argonv1.DiagnoseResponse]) error {
-	remote, err := s.remoteServer(ctx, req.GetServer())
+	remote, env, err := s.remoteServer(ctx, req.GetServer())
 	if err != nil {
 		return err
 	}
 	if remote != nil {
-		return s.diagnoseRemote(ctx, remote, req, stream)
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		servers, err := env.Peers.Servers(remote.GetMeta().GetId())
+		if err != nil {
+			return err
+		}
+		files, err := servers.Diagnose(ctx, req)
+		return resource.CopyResponses(files, err, stream.Send)
 	}
 	files := []diagnosticFile{
 		{"about.json", s.writeAbout},
@@ -75,24 +82,6 @@ func (s Host) Diagnose(ctx context.Context, req *argonv1.DiagnoseRequest, stream
 		}
 	}
 	return nil
-}
-
-func (s Host) diagnoseRemote(
-	ctx context.Context, remote *argonv1.Server, m *argonv1.DiagnoseRequest,
-	stream resource.Sender[argonv1.DiagnoseResponse],
-) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	env, err := resource.MemberEnv(s.Local)
-	if err != nil {
-		return err
-	}
-	servers, err := env.Peers.Servers(remote.GetMeta().GetId())
-	if err != nil {
-		return err
-	}
-	files, err := servers.Diagnose(ctx, m)
-	return resource.CopyResponses(files, err, stream.Send)
 }
 
 // fileStream is a writer that sends its data as chunks of a file.

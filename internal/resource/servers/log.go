@@ -12,12 +12,12 @@ import (
 
 // ReadLog streams a server's log, from local files or by forwarding the call.
 func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream resource.Sender[argonv1.ReadLogResponse]) error {
-	remote, err := s.remoteServer(ctx, req.GetServer())
+	remote, env, err := s.remoteServer(ctx, req.GetServer())
 	if err != nil {
 		return err
 	}
 	if remote != nil {
-		return s.readRemoteLog(ctx, remote, req, stream.Send)
+		return readRemoteLog(ctx, env, remote, req, stream.Send)
 	}
 	q := logfile.Query{Lines: int(req.GetLines()), Follow: req.GetFollow()}
 	if req.GetSince() != nil {
@@ -43,28 +43,26 @@ func (s Host) ReadLog(ctx context.Context, req *argonv1.ReadLogRequest, stream r
 	})
 }
 
-// remoteServer returns the named server, or nil if the name is empty or refers to this server.
-func (s Host) remoteServer(ctx context.Context, name string) (*argonv1.Server, error) {
+// remoteServer returns the named server and the Env that reaches it. The server is nil if the name is
+// empty or refers to this server.
+func (s Host) remoteServer(ctx context.Context, name string) (*argonv1.Server, *resource.Env, error) {
 	if name == "" {
-		return nil, nil
+		return nil, nil, nil
 	}
 	env, err := resource.MemberEnv(s.Local)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return env.RemoteServer(ctx, name)
+	remote, err := env.RemoteServer(ctx, name)
+	return remote, env, err
 }
 
 // readRemoteLog relays another server's log.
-func (s Host) readRemoteLog(
-	ctx context.Context, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error,
+func readRemoteLog(
+	ctx context.Context, env *resource.Env, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	env, err := resource.MemberEnv(s.Local)
-	if err != nil {
-		return err
-	}
 	servers, err := env.Peers.Servers(remote.GetMeta().GetId())
 	if err == nil {
 		lines, opening := servers.ReadLog(ctx, m)

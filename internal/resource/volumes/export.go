@@ -68,9 +68,13 @@ func (s Service) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	if err != nil {
 		return err
 	}
-	isForwarded := resource.IsForwarded(ctx)
-	if !isForwarded && !slices.Contains(what.servers, s.Env.ServerID) {
-		return forwardExport(ctx, s.Env, req, what.servers[0], to)
+	if !resource.IsForwarded(ctx) && !slices.Contains(what.servers, s.Env.ServerID) {
+		volumes, err := s.Env.Peers.Volumes(what.servers[0])
+		if err != nil {
+			return err
+		}
+		there, err := volumes.ExportVolume(ctx, req)
+		return resource.CopyResponses(there, err, to.Send)
 	}
 	err = export(ctx, s.Env, what, to)
 	if errors.Is(err, fs.ErrClosed) && !record.External(what.volume) {
@@ -251,16 +255,6 @@ func exportQCOW2(
 		return fmt.Errorf("send qcow2 file: %w", err)
 	}
 	return ctx.Err()
-}
-
-// forwardExport relays the export from a server that has the snapshot.
-func forwardExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolumeRequest, serverID string, to exportStream) error {
-	volumes, err := env.Peers.Volumes(serverID)
-	if err != nil {
-		return err
-	}
-	there, err := volumes.ExportVolume(ctx, m)
-	return resource.CopyResponses(there, err, to.Send)
 }
 
 // dataWriter is an io.Writer that sends each write to the export stream as data messages.

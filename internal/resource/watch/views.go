@@ -56,10 +56,6 @@ func (v *viewer) stateFor(r record.Named) *catalog.State {
 	return v.byProject[key]
 }
 
-func (v *viewer) scope() resource.Scope {
-	return resource.Scope{State: v.st, Tenant: v.rights.Cluster == authz.None}
-}
-
 // source provides the views of one kind of record.
 type source struct {
 	kind string
@@ -79,15 +75,15 @@ func (v *viewer) sources() []source {
 		sourceOf(v, catalog.KindServer, &v.st.Servers, serverObject),
 		sourceOf(v, catalog.KindStore, &v.st.Stores, storeObject),
 		sourceOf(v, catalog.KindNetwork, &v.st.Networks, networkObject),
-		sourceOf(v, catalog.KindImage, &v.st.Images, imageObject),
-		sourceOf(v, catalog.KindVolume, &v.st.Volumes, volumeObject, indexed...),
-		sourceOf(v, catalog.KindMachine, &v.st.Machines, machineObject, indexed...),
-		sourceOf(v, catalog.KindApp, &v.st.Apps, appObject),
-		sourceOf(v, catalog.KindCheckpoint, &v.st.Checkpoints, checkpointObject),
-		sourceOf(v, catalog.KindFloatingIP, &v.st.FloatingIPs, floatingIPObject),
-		sourceOf(v, catalog.KindFirewallRule, &v.st.Firewall, ruleObject),
-		sourceOf(v, catalog.KindRoute, &v.st.Routes, routeObject),
-		sourceOf(v, catalog.KindSecret, &v.st.Secrets, secretObject),
+		sourceOf(v, catalog.KindImage, &v.st.Images, ifReadable(imageObject)),
+		sourceOf(v, catalog.KindVolume, &v.st.Volumes, ifReadable(volumeObject), indexed...),
+		sourceOf(v, catalog.KindMachine, &v.st.Machines, ifReadable(machineObject), indexed...),
+		sourceOf(v, catalog.KindApp, &v.st.Apps, ifReadable(appObject)),
+		sourceOf(v, catalog.KindCheckpoint, &v.st.Checkpoints, ifReadable(checkpointObject)),
+		sourceOf(v, catalog.KindFloatingIP, &v.st.FloatingIPs, ifReadable(floatingIPObject)),
+		sourceOf(v, catalog.KindFirewallRule, &v.st.Firewall, ifReadable(ruleObject)),
+		sourceOf(v, catalog.KindRoute, &v.st.Routes, ifReadable(routeObject)),
+		sourceOf(v, catalog.KindSecret, &v.st.Secrets, ifReadable(secretObject)),
 		sourceOf(v, catalog.KindTask, &v.st.Tasks, taskObject, indexed...),
 	}
 }
@@ -118,6 +114,16 @@ func sourceOf[R record.Named](
 	return source{kind: kind, all: all, get: get, indexed: indexed}
 }
 
+// ifReadable limits build to the records of the projects that the caller may read (A2).
+func ifReadable[R record.Named](build func(*viewer, R) *object) func(*viewer, R) *object {
+	return func(v *viewer, r R) *object {
+		if !v.reads(r) {
+			return nil
+		}
+		return build(v, r)
+	}
+}
+
 // projectSource differs from the other sources because the default project may have no record.
 func projectSource(v *viewer) source {
 	views := sync.OnceValue(func() map[string]*object {
@@ -138,69 +144,48 @@ func projectSource(v *viewer) source {
 }
 
 func machineObject(v *viewer, r *catalogv1.Machine) *object {
-	if !v.reads(r) || record.IsInstance(r) {
+	if record.IsInstance(r) {
 		return nil
 	}
 	return &object{View: &argonv1.WatchedObject_Machine{Machine: apiview.Machine(v.stateFor(r), r)}}
 }
 
 func volumeObject(v *viewer, r *catalogv1.Volume) *object {
-	if !v.reads(r) || r.GetCheckpointId() != "" {
+	if r.GetCheckpointId() != "" {
 		return nil
 	}
 	return &object{View: &argonv1.WatchedObject_Volume{Volume: apiview.Volume(v.stateFor(r), r)}}
 }
 
 func imageObject(v *viewer, r *catalogv1.Image) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	return &object{View: &argonv1.WatchedObject_Image{Image: images.View(v.stateFor(r), r)}}
 }
 
 func checkpointObject(v *viewer, r *catalogv1.Checkpoint) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	return &object{View: &argonv1.WatchedObject_Checkpoint{Checkpoint: machines.CheckpointView(v.stateFor(r), r)}}
 }
 
 func floatingIPObject(v *viewer, r *catalogv1.FloatingIP) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	view := networks.FloatingIPKind().Resource(v.stateFor(r), v.rights, r).(*argonv1.FloatingIP)
 	return &object{View: &argonv1.WatchedObject_FloatingIp{FloatingIp: view}}
 }
 
 func ruleObject(v *viewer, r *catalogv1.FirewallRule) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	view := firewall.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.FirewallRule)
 	return &object{View: &argonv1.WatchedObject_FirewallRule{FirewallRule: view}}
 }
 
 func routeObject(v *viewer, r *catalogv1.Route) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	view := routes.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.Route)
 	return &object{View: &argonv1.WatchedObject_Route{Route: view}}
 }
 
 func secretObject(v *viewer, r *catalogv1.Secret) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	shown := secrets.Kind().Resource(v.stateFor(r), v.rights, r).(*argonv1.Secret)
 	return &object{View: &argonv1.WatchedObject_Secret{Secret: shown}}
 }
 
 func appObject(v *viewer, r *catalogv1.App) *object {
-	if !v.reads(r) {
-		return nil
-	}
 	if record.IsShare(r) {
 		return &object{View: &argonv1.WatchedObject_Share{Share: shares.View(v.stateFor(r), r)}}
 	}
@@ -237,7 +222,7 @@ func (v *viewer) grantee(n *catalogv1.Network) (project string, ok bool) {
 
 func serverObject(v *viewer, r *argonv1.Server) *object {
 	view := apiview.Server(v.st, r)
-	v.scope().RedactServers(view)
+	resource.Scope{State: v.st, Tenant: v.rights.Cluster == authz.None}.RedactServers(view)
 	return &object{View: &argonv1.WatchedObject_Server{Server: view}}
 }
 
