@@ -91,10 +91,7 @@ func (s Bootstrap) Join(ctx context.Context, req *argonv1.JoinRequest) (*argonv1
 }
 
 func checkNewServer(name, zone string) error {
-	if err := resource.CheckName("server", name); err != nil {
-		return err
-	}
-	return resource.CheckZone(zone)
+	return cmp.Or(resource.CheckName("server", name), resource.CheckZone(zone))
 }
 
 // maxCPUOvercommit is the maximum number of vCPUs per physical CPU. At this limit, each vCPU still

@@ -125,9 +125,10 @@ func checkRestored(v *catalogv1.Volume, what string) error {
 
 // CheckUnused is like CheckFree, but also returns an error if a client is connected to the volume.
 func CheckUnused(st *catalog.State, v *catalogv1.Volume, what string) error {
-	if err := CheckFree(st, v, what); err != nil {
-		return err
-	}
+	return cmp.Or(CheckFree(st, v, what), checkNotConnected(st, v, what))
+}
+
+func checkNotConnected(st *catalog.State, v *catalogv1.Volume, what string) error {
 	if resource.IsConnected(st, v) {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s: %s is in use by a connected client, an export or an import on server %s: end that use first",
@@ -150,13 +151,7 @@ func CheckIdle(st *catalog.State, v *catalogv1.Volume, what string) error {
 			"%s: %s uses volume %s and is running, starting or suspended: stop it first",
 			what, DescribeOwner(m), v.GetMeta().GetName())
 	}
-	if resource.IsConnected(st, v) {
-		return resource.Errorf(resource.ReasonInUse,
-			"%s: %s is in use by a connected client, an export or an import on server %s: end that use first",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
-			resource.ServerName(st, v.GetAttachment().GetServerId()))
-	}
-	return nil
+	return checkNotConnected(st, v, what)
 }
 
 // MachineUsing returns the machine that has the volume as a disk, or nil.

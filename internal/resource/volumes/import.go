@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -299,10 +300,7 @@ func (i *importer) applyIncremental(
 // incrementalBase checks that an incremental stream can be applied to the volume, and returns its
 // base snapshot.
 func incrementalBase(st *catalog.State, v *catalogv1.Volume, h stream.Header) (*argonv1.Snapshot, error) {
-	if err := CheckIdle(st, v, "importing"); err != nil {
-		return nil, err
-	}
-	if err := checkAttachable(st, v, "importing"); err != nil {
+	if err := cmp.Or(CheckIdle(st, v, "importing"), checkAttachable(st, v, "importing")); err != nil {
 		return nil, err
 	}
 	var newest *argonv1.Snapshot

@@ -483,13 +483,7 @@ func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn
 		return err
 	}
 	what := "roll back to snapshot " + name
-	if err := checkSnapshotUsable(v, s); err != nil {
-		return err
-	}
-	if err := CheckIdle(st, v, what); err != nil {
-		return err
-	}
-	if err := checkAttachable(st, v, what); err != nil {
+	if err := cmp.Or(checkSnapshotUsable(v, s), CheckIdle(st, v, what), checkAttachable(st, v, what)); err != nil {
 		return err
 	}
 	if to := v.GetRollbackTo(); to != 0 {

@@ -351,10 +351,7 @@ func overcommitWarnings(st *catalog.State, v *catalogv1.Volume) []string {
 
 // PlanRemove marks a volume for removal. It fails if the volume is protected or has clones.
 func PlanRemove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume) error {
-	if err := resource.CheckUnprotected("volume", v.GetMeta()); err != nil {
-		return err
-	}
-	if err := checkNoClones(st, v); err != nil {
+	if err := cmp.Or(resource.CheckUnprotected("volume", v.GetMeta()), checkNoClones(st, v)); err != nil {
 		return err
 	}
 	v = proto.CloneOf(v)
