@@ -44,6 +44,10 @@ type Checkpoints struct {
 	Env *resource.Env
 }
 
+func checkpointSubject(name string) resource.Object {
+	return resource.Object{Kind: catalog.KindCheckpoint, Name: name}
+}
+
 // CheckpointMachine requests a checkpoint and waits until the machine's server has taken it. The
 // checkpoint is taken even if the caller disconnects.
 func (s Service) CheckpointMachine(ctx context.Context, req *argonv1.CheckpointMachineRequest) (*argonv1.CheckpointMachineResponse, error) {
@@ -103,30 +107,28 @@ func (s Service) requestCheckpoint(
 
 // checkCanCheckpoint returns an error if the machine's memory cannot be saved now.
 func checkCanCheckpoint(st *catalog.State, m *catalogv1.Machine) error {
-	name := m.GetMeta().GetName()
 	switch {
 	case record.ToSuspend(m):
-		return resource.Errorf(resource.ReasonSuspended, "%s is suspended or being suspended", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonSuspended, "%s is suspended or being suspended", subject(m))
 	case m.GetAssignment().GetMigration() != nil:
 		return resource.Errorf(resource.ReasonBusy,
-			"%s is being migrated to server %s: wait until the migration finishes",
-			resource.Object{Kind: "machine", Name: name},
+			"%s is being migrated to server %s: wait until the migration finishes", subject(m),
 			resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId()))
 	case isPaused(m):
 		return pausedError(m)
 	case !record.ToRun(m) || !record.Running(m):
 		return resource.Errorf(resource.ReasonNotRunning, "%s is %s: only a running machine's memory can be saved",
-			resource.Object{Kind: "machine", Name: name}, stateWord(m))
+			subject(m), stateWord(m))
 	case !hardware.Migratable(m.GetSpec()):
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: cannot save the memory of a machine with %s",
-			resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
+			subject(m), hardware.MigrationObstacle(m.GetSpec()))
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return resource.Errorf(resource.ReasonServerDown, "%s: its server %s is down",
-			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
+			subject(m), resource.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	if c := workload.PendingCheckpoint(st, m); c != nil {
 		return resource.Errorf(resource.ReasonBusy, "%s: checkpoint %s is already in progress: wait until it finishes",
-			resource.Object{Kind: "machine", Name: name}, c.GetMeta().GetName())
+			subject(m), c.GetMeta().GetName())
 	}
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
@@ -155,7 +157,7 @@ func (s Service) awaitCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, a
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		return nil, resource.Errorf(resource.ReasonUnavailable,
-			"%s is still in progress, and the wait for it timed out", resource.Object{Kind: "checkpoint", Name: name}).
+			"%s is still in progress, and the wait for it timed out", checkpointSubject(name)).
 			Suggest(resource.Remedy(resource.ActionShow, "checkpoint", name))
 	}
 	if err != nil {
@@ -165,11 +167,9 @@ func (s Service) awaitCheckpoint(ctx context.Context, c *catalogv1.Checkpoint, a
 	case cpReady:
 		return st, nil
 	case cpFailed:
-		return nil, resource.Errorf(resource.ReasonInterrupted, "%s failed: %s",
-			resource.Object{Kind: "checkpoint", Name: name}, now.GetReason())
+		return nil, resource.Errorf(resource.ReasonInterrupted, "%s failed: %s", checkpointSubject(name), now.GetReason())
 	}
-	return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while in progress",
-		resource.Object{Kind: "checkpoint", Name: name})
+	return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while in progress", checkpointSubject(name))
 }
 
 // SuspendMachine suspends a machine and returns once its memory is saved in the store.
@@ -253,14 +253,12 @@ func targetServer(st *catalog.State, name string) (string, error) {
 }
 
 func resumeSuspended(m *catalogv1.Machine) error {
-	name := m.GetMeta().GetName()
 	switch {
 	case !record.ToSuspend(m):
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s is not suspended (it is %s): use --from to resume from a checkpoint",
-			resource.Object{Kind: "machine", Name: name}, stateWord(m))
+			"%s is not suspended (it is %s): use --from to resume from a checkpoint", subject(m), stateWord(m))
 	case m.GetRun().GetResume() == nil || m.GetAssignment().GetServerId() != "":
-		return resource.Errorf(resource.ReasonBusy, "%s is still being suspended: try again", resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is still being suspended: try again", subject(m))
 	}
 	m.Run.Resume.Verified = false
 	return nil
@@ -275,28 +273,24 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, check
 	case err != nil:
 		return err
 	case c.GetMachineId() != m.GetMeta().GetId():
-		return resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s",
-			resource.Object{Kind: "checkpoint", Name: checkpoint}, name).
+		return resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s", checkpointSubject(checkpoint), name).
 			Suggest(resource.Remedy(resource.ActionCloneCheckpoint, "checkpoint", checkpoint))
 	case record.ToSuspend(m):
-		return resource.Errorf(resource.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint",
-			resource.Object{Kind: "machine", Name: name}).
+		return resource.Errorf(resource.ReasonSuspended, "%s is suspended, so it cannot resume from a checkpoint", subject(m)).
 			Suggest(resource.Remedy(resource.ActionResume, "machine", name), resource.Remedy(resource.ActionForceStop, "machine", name))
 	case len(m.GetSpec().GetDevicePools()) > 0:
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s has passed-through host devices, which the checkpoint lacks: remove them first",
-			resource.Object{Kind: "machine", Name: name})
+			"%s has passed-through host devices, which the checkpoint lacks: remove them first", subject(m))
 	case record.Active(m):
 		return resource.Errorf(resource.ReasonRunning,
-			"%s is running or starting: stop it first, because the checkpoint replaces its memory and disks",
-			resource.Object{Kind: "machine", Name: name})
+			"%s is running or starting: stop it first, because the checkpoint replaces its memory and disks", subject(m))
 	}
 	for _, id := range record.AsStarted(c.GetMachine()).GetSpec().GetVolumeIds() {
 		v := st.Volumes.Get(id)
 		if owner := volumes.MachineUsing(st, v); owner != nil && owner.GetMeta().GetId() != m.GetMeta().GetId() {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: its disk %s now belongs to machine %s, so the checkpoint cannot be restored",
-				resource.Object{Kind: "checkpoint", Name: checkpoint}, v.GetMeta().GetName(), owner.GetMeta().GetName())
+				checkpointSubject(checkpoint), v.GetMeta().GetName(), owner.GetMeta().GetName())
 		}
 		if err := volumes.CheckIdle(st, v, "resuming from checkpoint "+checkpoint); err != nil {
 			return err
@@ -307,7 +301,7 @@ func resumeFrom(st *catalog.State, txn *catalog.Txn, m *catalogv1.Machine, check
 	}
 	if networks.JoinsNetwork(m.GetSpec(), record.AsStarted(c.GetMachine()).GetSpec()) {
 		return resource.Errorf(resource.ReasonUnsuitable, "%s has left a network since checkpoint %s: join that network first",
-			resource.Object{Kind: "machine", Name: name}, checkpoint)
+			subject(m), checkpoint)
 	}
 	restoreCheckpointSpec(m, c)
 	if err := networks.CheckMACsFree(st, name, m.GetSpec().GetNetworks()); err != nil {
@@ -363,11 +357,10 @@ func usableCheckpoint(st *catalog.State, name string) (*catalogv1.Checkpoint, er
 		return nil, resource.NotFound("checkpoint", name)
 	case record.ForSuspend(c):
 		return nil, resource.Errorf(resource.ReasonUnsuitable,
-			"%s holds the memory of a suspended machine: resume the machine instead",
-			resource.Object{Kind: "checkpoint", Name: name})
+			"%s holds the memory of a suspended machine: resume the machine instead", checkpointSubject(name))
 	}
 	if why := workload.Unusable(st, c); why != "" {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s is unusable: %s", resource.Object{Kind: "checkpoint", Name: name}, why)
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s is unusable: %s", checkpointSubject(name), why)
 	}
 	return c, nil
 }
@@ -437,7 +430,7 @@ func planClone(
 	}
 	if c.GetMachineId() != source.GetMeta().GetId() {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s does not belong to machine %s",
-			resource.Object{Kind: "checkpoint", Name: req.GetCheckpoint()}, req.GetName())
+			checkpointSubject(req.GetCheckpoint()), req.GetName())
 	}
 	server, err := targetServer(st, req.GetServer())
 	if err != nil {
@@ -526,13 +519,13 @@ func (s Checkpoints) RemoveCheckpoint(
 		for m := range st.MachinesToResume(c.GetMeta().GetId()) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s is needed to resume machine %s: remove it once the machine is running",
-				resource.Object{Kind: "checkpoint", Name: name}, m.GetMeta().GetName())
+				checkpointSubject(name), m.GetMeta().GetName())
 		}
 		switch {
 		case record.BeingTaken(c) && record.ForSuspend(c):
 			return resource.Errorf(resource.ReasonBusy,
 				"%s cannot be removed: its machine is being suspended, and the checkpoint will hold the machine's memory",
-				resource.Object{Kind: "checkpoint", Name: name})
+				checkpointSubject(name))
 		case c.GetState() == cpRemoving:
 			return nil
 		}

@@ -81,13 +81,13 @@ func findWorkload(
 	}
 	switch at := m.GetAssignment().GetServerId(); {
 	case at == "":
-		return nil, false, resource.Errorf(resource.ReasonNotRunning, "%s is not running", resource.Object{Kind: "machine", Name: name}).
+		return nil, false, resource.Errorf(resource.ReasonNotRunning, "%s is not running", subject(m)).
 			Suggest(resource.Remedy(resource.ActionStart, "machine", name))
 	case at == env.ServerID || resource.IsForwarded(ctx):
 		return m, true, nil
 	case !placement.Alive(st, at):
 		return nil, false, resource.Errorf(resource.ReasonUnavailable, "%s: its server %s is down",
-			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
+			subject(m), resource.ServerName(st, at))
 	}
 	return m, false, nil
 }

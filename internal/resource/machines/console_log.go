@@ -24,12 +24,10 @@ func (s Service) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLog
 	}
 	if m.GetAssignment().GetServerId() != "" {
 		return nil, resource.Errorf(resource.ReasonRunning,
-			"%s is not stopped, and only a stopped machine has a saved console log",
-			resource.Object{Kind: "machine", Name: name}).
+			"%s is not stopped, and only a stopped machine has a saved console log", subject(m)).
 			Suggest(resource.Remedy(resource.ActionOpenConsole, "machine", name))
 	}
-	nothing := resource.Errorf(resource.ReasonNotRunning, "%s is not running and has no saved console log",
-		resource.Object{Kind: "machine", Name: name}).
+	nothing := resource.Errorf(resource.ReasonNotRunning, "%s is not running and has no saved console log", subject(m)).
 		Suggest(resource.Remedy(resource.ActionStart, "machine", name))
 	switch at := m.GetAssignment().GetLastServerId(); {
 	case at == s.Env.ServerID:
@@ -45,8 +43,7 @@ func (s Service) ReadConsoleLog(ctx context.Context, req *argonv1.ReadConsoleLog
 		return nil, nothing
 	case !placement.Alive(st, at):
 		return nil, resource.Errorf(resource.ReasonUnavailable,
-			"%s is not running, and server %s, where it last ran, is down",
-			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, at))
+			"%s is not running, and server %s, where it last ran, is down", subject(m), resource.ServerName(st, at))
 	}
 	there, err := s.Env.Peers.Machines(m.GetAssignment().GetLastServerId())
 	if err != nil {

@@ -47,8 +47,7 @@ func (s Service) StartMachine(ctx context.Context, req *argonv1.StartMachineRequ
 	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *catalogv1.Machine) error {
 		if record.ToRun(m) && req.GetBootOnce() != argonv1.BootFrom_BOOT_FROM_UNSPECIFIED {
 			return resource.Errorf(resource.ReasonRunning,
-				"%s is running or starting: stop it first to boot it once from another device",
-				resource.Object{Kind: "machine", Name: req.GetName()})
+				"%s is running or starting: stop it first to boot it once from another device", subject(m))
 		}
 		if isPaused(m) {
 			return pausedError(m)

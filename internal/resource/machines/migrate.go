@@ -42,14 +42,13 @@ func (s Service) MigrateMachine(ctx context.Context, req *argonv1.MigrateMachine
 // migrationTarget returns the ID of the destination server, or an error that explains why the
 // machine cannot migrate.
 func migrationTarget(st *catalog.State, m *catalogv1.Machine, server string) (string, error) {
-	name := m.GetMeta().GetName()
 	if err := checkMigratable(st, m); err != nil {
 		return "", err
 	}
 	if server == "" {
 		to, err := workload.PlaceElsewhere(placement.NewLedger(st), m)
 		if err != nil {
-			return "", resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "machine", Name: name}, err)
+			return "", resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(m), err)
 		}
 		return to, nil
 	}
@@ -61,8 +60,7 @@ func migrationTarget(st *catalog.State, m *catalogv1.Machine, server string) (st
 		if errors.Is(err, workload.ErrNoComputeRole) {
 			err = resource.WithRemedies(err, resource.RemedyWith(resource.ActionUpdate, "server", server, "roles"))
 		}
-		return "", resource.Errorf(resource.ReasonUnsuitable, "cannot migrate %s to server %s: %v",
-			resource.Object{Kind: "machine", Name: name}, server, err)
+		return "", resource.Errorf(resource.ReasonUnsuitable, "cannot migrate %s to server %s: %v", subject(m), server, err)
 	}
 	return s.GetMeta().GetId(), nil
 }
@@ -74,27 +72,24 @@ func checkMigratable(st *catalog.State, m *catalogv1.Machine) error {
 	case mig != nil:
 		return resource.Errorf(resource.ReasonBusy,
 			"%s is already being migrated to server %s; wait for the migration to finish",
-			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, mig.GetToServerId())).
+			subject(m), resource.ServerName(st, mig.GetToServerId())).
 			Suggest(resource.Remedy(resource.ActionCancelMigration, "machine", name))
 	case m.GetAssignment().GetMove() != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s is already being moved off its server",
-			resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is already being moved off its server", subject(m))
 	case !record.ToRun(m):
 		return resource.Errorf(resource.ReasonNotRunning,
-			"%s is not running: it is placed on a server when it starts, so it needs no migration",
-			resource.Object{Kind: "machine", Name: name})
+			"%s is not running: it is placed on a server when it starts, so it needs no migration", subject(m))
 	case !workload.CanSend(m):
 		return resource.Errorf(resource.ReasonNotRunning, "%s is %s, and can only be migrated while it is running",
-			resource.Object{Kind: "machine", Name: name}, record.FormatEnum(status.GetState()))
+			subject(m), record.FormatEnum(status.GetState()))
 	case !hardware.Migratable(m.GetSpec()):
 		return resource.Errorf(resource.ReasonUnsuitable, "%s has %s and cannot be live-migrated: stop it to move it",
-			resource.Object{Kind: "machine", Name: name}, hardware.MigrationObstacle(m.GetSpec()))
+			subject(m), hardware.MigrationObstacle(m.GetSpec()))
 	case workload.PendingCheckpoint(st, m) != nil:
-		return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish",
-			resource.Object{Kind: "machine", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is in progress: wait for it to finish", subject(m))
 	case !placement.Alive(st, m.GetAssignment().GetServerId()):
 		return resource.Errorf(resource.ReasonServerDown, "%s: server %s is down",
-			resource.Object{Kind: "machine", Name: name}, resource.ServerName(st, m.GetAssignment().GetServerId()))
+			subject(m), resource.ServerName(st, m.GetAssignment().GetServerId()))
 	}
 	return nil
 }
@@ -104,8 +99,7 @@ func checkMigratable(st *catalog.State, m *catalogv1.Machine) error {
 func (s Service) CancelMigration(ctx context.Context, req *argonv1.CancelMigrationRequest) (*argonv1.CancelMigrationResponse, error) {
 	view, err := s.updateMachine(ctx, req, func(st *catalog.State, m *catalogv1.Machine) error {
 		if m.GetAssignment().GetMigration() == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s is not being migrated: it is on server %s",
-				resource.Object{Kind: "machine", Name: req.GetName()},
+			return resource.Errorf(resource.ReasonUnsuitable, "%s is not being migrated: it is on server %s", subject(m),
 				resource.ServerName(st, m.GetAssignment().GetServerId()))
 		}
 		m.Assignment.Migration.Cancel = true

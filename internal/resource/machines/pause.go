@@ -14,7 +14,7 @@ import (
 // PauseMachine pauses a machine's vCPUs. It returns once the request is recorded.
 func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequest) (*argonv1.PauseMachineResponse, error) {
 	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(st *catalog.State, m *catalogv1.Machine) error {
-		switch is := (resource.Object{Kind: "machine", Name: req.GetName()}); {
+		switch is := subject(m); {
 		case !record.ToRunHere(m) || !record.HasGuest(m) || !record.Arrived(m):
 			return resource.Errorf(resource.ReasonNotRunning, "%s is not running, so it cannot be paused", is)
 		case m.GetAssignment().GetMigration() != nil:
@@ -35,8 +35,7 @@ func (s Service) PauseMachine(ctx context.Context, req *argonv1.PauseMachineRequ
 func (s Service) UnpauseMachine(ctx context.Context, req *argonv1.UnpauseMachineRequest) (*argonv1.UnpauseMachineResponse, error) {
 	view, err := s.updateMachine(ctx, resource.AnyRevision(req.GetName()), func(_ *catalog.State, m *catalogv1.Machine) error {
 		if !record.ToRun(m) {
-			return resource.Errorf(resource.ReasonNotRunning, "%s is %s, not paused",
-				resource.Object{Kind: "machine", Name: req.GetName()}, stateWord(m))
+			return resource.Errorf(resource.ReasonNotRunning, "%s is %s, not paused", subject(m), stateWord(m))
 		}
 		m.Run.Paused = false
 		return nil
@@ -52,6 +51,6 @@ func isPaused(m *catalogv1.Machine) bool { return m.GetRun().GetPaused() && reco
 
 func pausedError(m *catalogv1.Machine) error {
 	name := m.GetMeta().GetName()
-	return resource.Errorf(resource.ReasonNotRunning, "%s is paused", resource.Object{Kind: "machine", Name: name}).
+	return resource.Errorf(resource.ReasonNotRunning, "%s is paused", subject(m)).
 		Suggest(resource.Remedy(resource.ActionResume, "machine", name))
 }

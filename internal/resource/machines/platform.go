@@ -50,8 +50,7 @@ func checkPlatform(m *catalogv1.Machine, hasFloppy bool) error {
 	}
 	onXen := record.Active(m) && m.GetStatus().GetAcceleration() == argonv1.Acceleration_ACCELERATION_XEN
 	if obstacle := hardware.XenObstacle(s); onXen && obstacle != "" {
-		return resource.Errorf(resource.ReasonRunning, "%s runs on Xen, where machines do not support %s",
-			resource.Object{Kind: "machine", Name: name}, obstacle).
+		return resource.Errorf(resource.ReasonRunning, "%s runs on Xen, where machines do not support %s", subject(m), obstacle).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))
 	}
 	if hasFloppy && (onXen || hardware.WantsXen(s.GetModel()) || !hardware.BoardOf(s.GetModel().GetArchitecture()).IsPC()) {

@@ -37,5 +37,5 @@ func (s Service) QuiesceMachine(
 		return nil
 	}
 	return resource.Errorf(resource.ReasonTimeout, "%s: guest file system freeze timed out after %v; thawed",
-		resource.Object{Kind: "machine", Name: req.GetName()}, s.Freezer.Limit)
+		subject(m), s.Freezer.Limit)
 }

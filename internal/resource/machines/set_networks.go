@@ -53,7 +53,7 @@ func setNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 // current NICs. The interface is then hot-plugged as a new NIC.
 func hotplugNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 	name, wanted, had := m.GetMeta().GetName(), m.GetSpec().GetNetworks(), old.GetSpec().GetNetworks()
-	is := resource.Object{Kind: "machine", Name: name}
+	is := subject(m)
 	if len(had) == 0 { // QEMU chose the MAC address of the only NIC
 		return resource.Errorf(resource.ReasonRunning, "%s: its record lists no NIC, so NICs cannot change while it is running", is).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name))

@@ -358,8 +358,7 @@ func (s Service) ExportMachine(
 	}
 	if record.Active(m) {
 		return resource.Errorf(resource.ReasonRunning,
-			"%s is running or starting, and only a stopped machine can be exported",
-			resource.Object{Kind: "machine", Name: name}).
+			"%s is running or starting, and only a stopped machine can be exported", subject(m)).
 			Suggest(resource.Remedy(resource.ActionStop, "machine", name), resource.Remedy(resource.ActionExportSnapshot, "volume", ""))
 	}
 	ids := onlyDisks(st, record.DesiredDisks(m))
@@ -371,8 +370,7 @@ func (s Service) ExportMachine(
 	var disks []*catalogv1.Volume
 	for _, id := range ids {
 		if st.Volumes.Get(id) == nil {
-			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists",
-				resource.Object{Kind: "machine", Name: name}, id)
+			return resource.Errorf(resource.ReasonUnsuitable, "%s: volume %s no longer exists", subject(m), id)
 		}
 		disks = append(disks, st.Volumes.Get(id))
 	}

@@ -55,28 +55,25 @@ func (s Service) RestartMachine(ctx context.Context, req *argonv1.RestartMachine
 		name := m.GetMeta().GetName()
 		switch {
 		case record.KeepsMemory(m):
-			return resource.Errorf(resource.ReasonSuspended, "%s is suspended or resuming", resource.Object{Kind: "machine", Name: name}).
+			return resource.Errorf(resource.ReasonSuspended, "%s is suspended or resuming", subject(m)).
 				Suggest(resource.Remedy(resource.ActionResume, "machine", name))
 		case !record.ToRun(m) || m.GetAssignment().GetServerId() == "":
-			return resource.Errorf(resource.ReasonNotRunning, "%s is not running", resource.Object{Kind: "machine", Name: name}).
+			return resource.Errorf(resource.ReasonNotRunning, "%s is not running", subject(m)).
 				Suggest(resource.Remedy(resource.ActionStart, "machine", name))
 		case m.GetAssignment().GetMigration() != nil:
 			return resource.Errorf(resource.ReasonBusy,
-				"%s is being migrated to server %s; wait for the migration to finish",
-				resource.Object{Kind: "machine", Name: name},
+				"%s is being migrated to server %s; wait for the migration to finish", subject(m),
 				resource.ServerName(st, m.GetAssignment().GetMigration().GetToServerId())).
 				Suggest(resource.Remedy(resource.ActionCancelMigration, "machine", name))
 		case workload.PendingCheckpoint(st, m) != nil:
-			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish",
-				resource.Object{Kind: "machine", Name: name})
+			return resource.Errorf(resource.ReasonBusy, "%s: a checkpoint is being taken: wait for it to finish", subject(m))
 		case m.GetAssignment().GetMove() == nil:
 			if err := checkPlaceable(s.Env.Ledgers.Of(st), m); err != nil {
 				return err // otherwise the machine would stop and stay stopped
 			}
 			workload.RequestRestart(m.Assignment, s.Env.Now())
 		case !m.GetAssignment().GetMove().GetRestart():
-			return resource.Errorf(resource.ReasonBusy, "%s is leaving its server and will restart on another one",
-				resource.Object{Kind: "machine", Name: name})
+			return resource.Errorf(resource.ReasonBusy, "%s is leaving its server and will restart on another one", subject(m))
 		}
 		m.Run.ForceStop = m.GetRun().GetForceStop() || req.GetForce()
 		return nil

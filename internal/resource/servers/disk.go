@@ -41,7 +41,7 @@ func (s Service) SetDisk(ctx context.Context, req *argonv1.SetDiskRequest) (*arg
 		if stuck := stranded(st, server, d); len(stuck) > 0 {
 			return resource.Errorf(resource.ReasonWouldLoseData,
 				"%s: disk %s holds %s, and no other disk has enough free space: add a disk first",
-				resource.Object{Kind: "server", Name: req.GetName()}, req.GetDisk(), describe.Names("volume", stuck))
+				subject(req.GetName()), req.GetDisk(), describe.Names("volume", stuck))
 		}
 		return checkClass(req.GetClass())
 	})

@@ -64,8 +64,7 @@ func addDisk(ctx context.Context, env *resource.Env, remote *argonv1.Server, m *
 	}
 	lines, err := previewAdoption(env, st, serverID, disk)
 	if err != nil {
-		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %s: %w",
-			resource.Object{Kind: "server", Name: m.GetServer()}, m.GetPath(), err)
+		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %s: %w", subject(m.GetServer()), m.GetPath(), err)
 	}
 	if m.GetDryRun() {
 		disk.Adoptions, disk.Hints = resource.Texts(lines), resource.Actionable(lines...)
@@ -129,7 +128,7 @@ func attachDisk(
 		}
 		return servers.AddDisk(ctx, m)
 	}
-	own, is := env.View.State().Servers.Get(env.ServerID), resource.Object{Kind: "server", Name: m.GetServer()}
+	own, is := env.View.State().Servers.Get(env.ServerID), subject(m.GetServer())
 	if own.GetWitness() || record.LacksRole(own, record.RoleStore) {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "%s does not have the store role, which is required to store volumes", is).
 			Suggest(resource.RemedyWith(resource.ActionUpdate, "server", is.Name, "roles"))

@@ -105,16 +105,14 @@ func (s Service) changeServer(
 func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	id, name := next.GetMeta().GetId(), next.GetMeta().GetName()
 	if next.GetWitness() {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has nothing to drain",
-			resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is a witness and has nothing to drain", subject(name))
 	}
 	others := slices.ContainsFunc(resource.SortedRecords(&st.Servers), func(o *argonv1.Server) bool {
 		return o.GetMeta().GetId() != id && record.AcceptsWorkloads(o)
 	})
 	if !others {
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"%s is the last server that accepts machines and replicas: activate or add another first",
-			resource.Object{Kind: "server", Name: name})
+			"%s is the last server that accepts machines and replicas: activate or add another first", subject(name))
 	}
 	if !next.GetDrain().GetEvacuate() {
 		return nil
@@ -137,12 +135,12 @@ func mayDrain(st *catalog.State, next *argonv1.Server) error {
 	if len(local) > 0 {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s cannot be evacuated: %s and cannot move: remove unneeded volumes, or drain it without --evacuate",
-			resource.Object{Kind: "server", Name: name}, isLocal(local))
+			subject(name), isLocal(local))
 	}
 	if len(stuck) > 0 {
 		return resource.Errorf(resource.ReasonWouldLoseData,
 			"%s has the only in-sync replica of %s, and no other server has enough free space: add a disk or a server",
-			resource.Object{Kind: "server", Name: name}, describe.Names("volume", stuck))
+			subject(name), describe.Names("volume", stuck))
 	}
 	return nil
 }
@@ -172,7 +170,7 @@ func refuseDowntime(st *catalog.State, next *argonv1.Server) error {
 		remedies = append(remedies, resource.Remedy(resource.ActionShow, "server", next.GetMeta().GetName()))
 	}
 	return resource.Errorf(resource.ReasonInUse, "%s cannot be switched off safely: %s; %s",
-		resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, strings.Join(lasting, "; "), advice).
+		subject(next.GetMeta().GetName()), strings.Join(lasting, "; "), advice).
 		Suggest(remedies...)
 }
 

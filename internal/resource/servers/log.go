@@ -72,7 +72,7 @@ func readRemoteLog(
 	if errors.As(err, &gone) && (resource.IsUnavailable(gone) || !gone.Remote) {
 		return resource.Errorf(resource.ReasonUnavailable,
 			"%s is not responding (%s): read its log on that server, in log/argon.log of its data directory",
-			resource.Object{Kind: "server", Name: m.GetServer()}, gone.Error())
+			subject(m.GetServer()), gone.Error())
 	}
 	return err
 }

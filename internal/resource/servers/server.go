@@ -30,6 +30,10 @@ type Host struct {
 	WriteMetrics func(context.Context, io.Writer) error
 }
 
+func subject(name string) resource.Object {
+	return resource.Object{Kind: catalog.KindServer, Name: name}
+}
+
 func (s Service) ListServers(ctx context.Context, req *argonv1.ListServersRequest) (*argonv1.ListServersResponse, error) {
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
@@ -101,20 +105,18 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 	id, name := s.GetMeta().GetId(), s.GetMeta().GetName()
 	alive := placement.Alive(st, id)
 	if st.Servers.Len() == 1 {
-		return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server in the cluster and cannot be removed",
-			resource.Object{Kind: "server", Name: name})
+		return resource.Errorf(resource.ReasonUnsuitable, "%s is the last server in the cluster and cannot be removed", subject(name))
 	}
 	if force && alive {
 		return resource.Errorf(resource.ReasonRunning,
-			"%s is alive: stop the server process before removing the server by force",
-			resource.Object{Kind: "server", Name: name})
+			"%s is alive: stop the server process before removing the server by force", subject(name))
 	}
 	if force {
 		return nil
 	}
 	if needed := driver.Deployed(st).Needs(id); len(needed) > 0 {
 		return resource.Errorf(resource.ReasonInUse, "%s has %s, so the server cannot be removed",
-			resource.Object{Kind: "server", Name: name}, strings.Join(needed, ", ")).
+			subject(name), strings.Join(needed, ", ")).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	}
 	var machines, volumes, replicas, local []string
@@ -140,40 +142,38 @@ func checkRemovable(st *catalog.State, s *argonv1.Server, force bool) error {
 		return resource.Errorf(resource.ReasonWouldLoseData,
 			"%s: %s and cannot be moved: "+
 				"remove the volumes that are not needed, or stop the server process and discard its data with --force",
-			resource.Object{Kind: "server", Name: name}, isLocal(local))
+			subject(name), isLocal(local))
 	case len(machines) > 0 && alive:
 		return resource.Errorf(resource.ReasonInUse, "%s runs %s, so the server cannot be removed",
-			resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines)).
+			subject(name), describe.Names("machine", machines)).
 			Suggest(resource.Remedy(resource.ActionDrain, "server", name))
 	case len(apiview.MayStillRun(st, s)) > 0:
 		return resource.Errorf(resource.ReasonInUse, "%s is lost and may still be running %s",
-			resource.Object{Kind: "server", Name: name}, describe.Names("workload", apiview.MayStillRun(st, s))).
+			subject(name), describe.Names("workload", apiview.MayStillRun(st, s))).
 			Suggest(resource.Remedy(resource.ActionConfirmOff, "server", name))
 	case len(machines) > 0:
 		return resource.Errorf(resource.ReasonInUse, "%s runs %s: stop or remove them first",
-			resource.Object{Kind: "server", Name: name}, describe.Names("machine", machines))
+			subject(name), describe.Names("machine", machines))
 	case len(volumes) > 0 && alive:
 		return resource.Errorf(resource.ReasonWouldLoseData,
-			"%s has the only in-sync replica of %s, so the server cannot be removed",
-			resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes)).
+			"%s has the only in-sync replica of %s, so the server cannot be removed", subject(name), describe.Names("volume", volumes)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(volumes) > 0:
 		return resource.Errorf(resource.ReasonWouldLoseData,
 			"%s has the only in-sync replica of %s: start the server, or discard its data with --force",
-			resource.Object{Kind: "server", Name: name}, describe.Names("volume", volumes))
+			subject(name), describe.Names("volume", volumes))
 	case len(replicas) > 0 && alive:
 		return resource.Errorf(resource.ReasonInUse, "%s has replicas of %s, so the server cannot be removed",
-			resource.Object{Kind: "server", Name: name}, describe.Names("volume", replicas)).
+			subject(name), describe.Names("volume", replicas)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(images) > 0 && alive:
 		return resource.Errorf(resource.ReasonWouldLoseData,
-			"%s has the only copy of %s, so the server cannot be removed",
-			resource.Object{Kind: "server", Name: name}, describe.Names("image", images)).
+			"%s has the only copy of %s, so the server cannot be removed", subject(name), describe.Names("image", images)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	case len(images) > 0:
 		return resource.Errorf(resource.ReasonWouldLoseData,
 			"%s has the only copy of %s: start the server, or discard its images with --force",
-			resource.Object{Kind: "server", Name: name}, describe.Names("image", images))
+			subject(name), describe.Names("image", images))
 	}
 	return nil
 }

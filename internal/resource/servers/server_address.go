@@ -44,28 +44,26 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	}
 	id := server.GetMeta().GetId()
 	if fixed := driver.Deployed(st).FixedAddress(id); fixed != "" && address != "" && address != fixed {
-		return nil, resource.Errorf(resource.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change",
-			resource.Object{Kind: "server", Name: name}).
+		return nil, resource.Errorf(resource.ReasonInUse, "%s runs a Ceph monitor, whose address cannot change", subject(name)).
 			Suggest(resource.Remedy(resource.ActionEvacuate, "server", name))
 	}
 	if id == s.Env.ServerID {
 		if err := s.changeLocalAddress(ctx, req); err != nil {
-			return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", resource.Object{Kind: "server", Name: name}, err)
+			return nil, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", subject(name), err)
 		}
 		return &argonv1.SetServerResponse{Server: apiview.Server(st, server)}, nil
 	}
 	if resource.IsForwarded(ctx) {
 		return nil, resource.Errorf(resource.ReasonUnsuitable,
-			"the request for %s was forwarded to the wrong server: try again", resource.Object{Kind: "server", Name: name})
+			"the request for %s was forwarded to the wrong server: try again", subject(name))
 	}
 	if !placement.Alive(st, id) && address == "" {
-		return nil, resource.Errorf(resource.ReasonServerDown, "%s is not responding: start it first",
-			resource.Object{Kind: "server", Name: name})
+		return nil, resource.Errorf(resource.ReasonServerDown, "%s is not responding: start it first", subject(name))
 	}
 	if !placement.Alive(st, id) {
 		return nil, resource.Errorf(resource.ReasonServerDown,
 			"%s does not respond at %s; if it has moved to the new address, start it with --address %s",
-			resource.Object{Kind: "server", Name: name}, server.GetAddress(), address).
+			subject(name), server.GetAddress(), address).
 			Suggest(resource.RemedyWith(resource.ActionMeet, "server", name, address))
 	}
 	servers, err := s.Env.Peers.Servers(id)

@@ -49,7 +49,7 @@ func evict(ctx context.Context, env *resource.Env, req *argonv1.RemoveServerRequ
 	if names := apiview.MayStillRun(st, st.Servers.Get(id)); len(names) > 0 {
 		return resource.Errorf(resource.ReasonRunning,
 			"the certificate of %s is revoked, but the server may still be running %s: power it off, then remove it again",
-			resource.Object{Kind: "server", Name: req.GetName()}, describe.Names("workload", names))
+			subject(req.GetName()), describe.Names("workload", names))
 	}
 	return nil
 }

@@ -64,7 +64,7 @@ func lostServer(st *catalog.State, name string) (*argonv1.Server, []*catalogv1.M
 	if placement.Alive(st, id) {
 		return nil, nil, resource.Errorf(resource.ReasonRunning,
 			"%s holds a lease, so it is not powered off: if it was just powered off, try again in %v",
-			resource.Object{Kind: "server", Name: name}, record.Lease(st.Cluster.GetSettings()))
+			subject(name), record.Lease(st.Cluster.GetSettings()))
 	}
 	return server, resource.SortByName(workload.LeftOn(st, id)), nil
 }

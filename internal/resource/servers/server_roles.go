@@ -27,8 +27,7 @@ func (s Service) SetServerRoles(ctx context.Context, req *argonv1.SetServerRoles
 		func(st *catalog.State, server *argonv1.Server) error {
 			if server.GetWitness() {
 				return resource.Errorf(resource.ReasonUnsuitable,
-					"%s is a witness and can only vote: remove it and rejoin it without --witness",
-					resource.Object{Kind: "server", Name: name})
+					"%s is a witness and can only vote: remove it and rejoin it without --witness", subject(name))
 			}
 			record.SetRoles(server, roles)
 			return checkRolesCovered(st, server)
@@ -55,8 +54,7 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 	} {
 		if !slices.ContainsFunc(resource.SortedRecords(&after.Servers), role.has) {
 			return resource.Errorf(resource.ReasonUnsuitable,
-				"%s is the last server that %s, so it must keep that role",
-				resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, role.what)
+				"%s is the last server that %s, so it must keep that role", subject(next.GetMeta().GetName()), role.what)
 		}
 	}
 	store := driver.Deployed(st)
@@ -64,7 +62,7 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 		(!record.HasRole(next, record.RoleStore) || !record.HasRole(next, record.RoleVote)) {
 		return resource.Errorf(resource.ReasonUnsuitable,
 			"%s needs the store and vote roles to run Ceph for store %s: evacuate it and remove its Ceph disks first",
-			resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, store.Name())
+			subject(next.GetMeta().GetName()), store.Name())
 	}
 	if record.HasRole(next, record.RoleStore) {
 		return nil
@@ -73,7 +71,7 @@ func checkRolesCovered(st *catalog.State, next *argonv1.Server) error {
 		if driver.Home(v) == next.GetMeta().GetId() {
 			return resource.Errorf(resource.ReasonUnsuitable,
 				"%s needs the store role for local volume %s: remove the volume first",
-				resource.Object{Kind: "server", Name: next.GetMeta().GetName()}, record.QualifiedName(v))
+				subject(next.GetMeta().GetName()), record.QualifiedName(v))
 		}
 	}
 	return nil

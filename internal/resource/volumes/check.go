@@ -57,27 +57,24 @@ func CheckReplicas(name string, n uint32) (uint32, error) {
 func CheckFree(st *catalog.State, v *catalogv1.Volume, what string) error {
 	name := v.GetMeta().GetName()
 	if v.GetRemoving() {
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what, resource.Object{Kind: "volume", Name: name})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what, subject(v.GetMeta()))
 	}
 	if m := MachineUsing(st, v); m != nil {
 		other := m.GetMeta().GetName()
 		if record.IsFileServer(m.GetSpec()) {
-			return resource.Errorf(resource.ReasonInUse, "%s: %s holds the files of share %s",
-				what, resource.Object{Kind: "volume", Name: name}, other)
+			return resource.Errorf(resource.ReasonInUse, "%s: %s holds the files of share %s", what, subject(v.GetMeta()), other)
 		}
 		if record.IsInstance(m) {
 			return resource.Errorf(resource.ReasonInUse,
 				"%s: %s is used by %s: remove the app first, or update it without the volume",
-				what, resource.Object{Kind: "volume", Name: name}, DescribeOwner(m))
+				what, subject(v.GetMeta()), DescribeOwner(m))
 		}
 		if slices.Contains(m.GetRun().GetDetaching(), v.GetMeta().GetId()) {
 			return resource.Errorf(resource.ReasonInUse,
-				"%s: %s is being detached, and the guest of machine %s has not released it yet",
-				what, resource.Object{Kind: "volume", Name: name}, other).
+				"%s: %s is being detached, and the guest of machine %s has not released it yet", what, subject(v.GetMeta()), other).
 				Suggest(resource.Remedy(resource.ActionShow, "machine", other))
 		}
-		return resource.Errorf(resource.ReasonInUse, "%s: %s is a disk of machine %s",
-			what, resource.Object{Kind: "volume", Name: name}, other).
+		return resource.Errorf(resource.ReasonInUse, "%s: %s is a disk of machine %s", what, subject(v.GetMeta()), other).
 			Suggest(resource.RemedyWith(resource.ActionDetachVolume, "machine", other, name),
 				resource.Remedy(resource.ActionRemoveKeepingVolumes, "machine", other))
 	}
@@ -86,7 +83,7 @@ func CheckFree(st *catalog.State, v *catalogv1.Volume, what string) error {
 
 // checkNotReserved returns an error if an app would mount the volume in its next instance.
 func checkNotReserved(st *catalog.State, v *catalogv1.Volume, what string) error {
-	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
+	is := subject(v.GetMeta())
 	users := appplan.Mounting(st.InProjectOf(v), is.Name)
 	if len(users) == 0 {
 		return nil
@@ -101,12 +98,11 @@ func checkNotReserved(st *catalog.State, v *catalogv1.Volume, what string) error
 func CheckNotInternal(st *catalog.State, v *catalogv1.Volume, what string) error {
 	if id := v.GetBackupJobId(); id != "" {
 		return resource.Errorf(resource.ReasonInUse, "%s: %s belongs to restore job %s: wait for the job, or cancel it",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, id)
+			what, subject(v.GetMeta()), id)
 	}
 	if id := v.GetCheckpointId(); id != "" {
 		return resource.Errorf(resource.ReasonInUse, "%s: %s holds the memory of checkpoint %s and is removed with it",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
-			cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
+			what, subject(v.GetMeta()), cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id))
 	}
 	return nil
 }
@@ -118,8 +114,7 @@ func checkRestored(v *catalogv1.Volume, what string) error {
 	}
 	name := v.GetMeta().GetName()
 	return resource.Errorf(resource.ReasonBusy,
-		"%s: %s is still being restored from a backup: wait for the restore to finish",
-		what, resource.Object{Kind: "volume", Name: name}).
+		"%s: %s is still being restored from a backup: wait for the restore to finish", what, subject(v.GetMeta())).
 		Suggest(resource.Remedy(resource.ActionShow, "volume", name))
 }
 
@@ -132,8 +127,7 @@ func checkNotConnected(st *catalog.State, v *catalogv1.Volume, what string) erro
 	if resource.IsConnected(st, v) {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s: %s is in use by a connected client, an export or an import on server %s: end that use first",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()},
-			resource.ServerName(st, v.GetAttachment().GetServerId()))
+			what, subject(v.GetMeta()), resource.ServerName(st, v.GetAttachment().GetServerId()))
 	}
 	return nil
 }

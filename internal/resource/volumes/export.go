@@ -143,7 +143,7 @@ func planExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolumeR
 	if len(what.servers) == 0 {
 		return exportPlan{}, resource.Errorf(resource.ReasonUnavailable,
 			"%s is only on server %s, which is down: start it",
-			resource.Object{Kind: "snapshot", Name: m.GetVolume() + "/" + s.GetName()}, strings.Join(away, ", "))
+			snapshotSubject(m.GetVolume()+"/"+s.GetName()), strings.Join(away, ", "))
 	}
 	return what, nil
 }
@@ -182,7 +182,7 @@ func openSnapshot(ctx context.Context, env *resource.Env, e exportPlan) (resourc
 		}
 	}
 	return nil, resource.Errorf(resource.ReasonUnavailable, "%s of volume %s is no longer on this server: try again",
-		resource.Object{Kind: "snapshot", Name: e.snapshot.GetName()}, e.volume.GetMeta().GetName())
+		snapshotSubject(e.snapshot.GetName()), e.volume.GetMeta().GetName())
 }
 
 // redundantView reads from other replicas where the local one is damaged.

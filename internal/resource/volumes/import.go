@@ -261,8 +261,7 @@ func (i *importer) applyIncremental(
 	v, ok := resource.ByName(&st.Volumes, name)
 	if !ok {
 		return nil, resource.Errorf(resource.ReasonUnsuitable,
-			"incremental stream is based on %s: import that snapshot first",
-			resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+			"incremental stream is based on %s: import that snapshot first", snapshotSubject(h.VolumeName+"/"+h.Base.Name))
 	}
 	ctx = resource.Pin(ctx, catalog.KindVolume, v.GetMeta())
 	if !driver.Satisfies(v, i.header.GetStorage()) {
@@ -311,12 +310,12 @@ func incrementalBase(st *catalog.State, v *catalogv1.Volume, h stream.Header) (*
 	case newest == nil || !isOrigin(v, newest, h.VolumeID, h.Base):
 		return nil, resource.Errorf(resource.ReasonUnsuitable,
 			"incremental stream is based on %s, which is not the volume's newest snapshot",
-			resource.Object{Kind: "snapshot", Name: h.VolumeName + "/" + h.Base.Name})
+			snapshotSubject(h.VolumeName+"/"+h.Base.Name))
 	case !record.Taken(newest) || newest.GetRemoving():
 		return nil, resource.Errorf(resource.ReasonBusy, "%s is still being taken or removed: try again",
-			resource.Object{Kind: "snapshot", Name: newest.GetName()})
+			snapshotSubject(newest.GetName()))
 	case snapshotOf(v, h.Snapshot.Name) != nil:
-		return nil, resource.Errorf(resource.ReasonExists, "%s already exists", resource.Object{Kind: "snapshot", Name: h.Snapshot.Name})
+		return nil, resource.Errorf(resource.ReasonExists, "%s already exists", snapshotSubject(h.Snapshot.Name))
 	}
 	return newest, nil
 }
@@ -325,8 +324,7 @@ func incrementalBase(st *catalog.State, v *catalogv1.Volume, h stream.Header) (*
 func CheckImportComplete(v *catalogv1.Volume) error {
 	if v.GetTemporaryFor() != nil {
 		return resource.Errorf(resource.ReasonBusy,
-			"%s is still being imported; if the import was interrupted, remove the volume",
-			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+			"%s is still being imported; if the import was interrupted, remove the volume", subject(v.GetMeta()))
 	}
 	return nil
 }
@@ -360,8 +358,7 @@ func (i *importer) checkUnmodified(ctx context.Context, base *argonv1.Snapshot) 
 	}
 	if differs {
 		return resource.Errorf(resource.ReasonUnsuitable,
-			"the volume was modified after %s, and must be rolled back before the import",
-			resource.Object{Kind: "snapshot", Name: base.GetName()}).
+			"the volume was modified after %s, and must be rolled back before the import", snapshotSubject(base.GetName())).
 			Suggest(resource.RemedyWith(resource.ActionRollBack, "volume", name, base.GetName()))
 	}
 	return nil

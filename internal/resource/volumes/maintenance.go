@@ -28,7 +28,7 @@ func checkGrowth(v *catalogv1.Volume, size uint64) error {
 	}
 	if size < v.GetDesiredSizeBytes() {
 		return resource.Errorf(resource.ReasonBusy, "%s is already being resized to %s: specify at least that size",
-			resource.Object{Kind: "volume", Name: name}, humanize.IBytes(v.GetDesiredSizeBytes()))
+			subject(v.GetMeta()), humanize.IBytes(v.GetDesiredSizeBytes()))
 	}
 	_, err := checkVolumeSize(name, size, cloneSource{})
 	return err
@@ -41,7 +41,7 @@ func CheckFileSizeLimit(st *catalog.State, v *catalogv1.Volume, size uint64) err
 		if s := st.Servers.Get(id); !placement.CanHold(s, size) {
 			return resource.Errorf(resource.ReasonUnsuitable,
 				"cannot resize %s to %s: the file system of replica server %s limits a volume to %s",
-				resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(size),
+				subject(v.GetMeta()), humanize.IBytes(size),
 				s.GetMeta().GetName(), humanize.IBytes(s.GetCapacity().GetLargestFileBytes()))
 		}
 	}

@@ -153,22 +153,20 @@ func findPromotable(st *catalog.State, req *argonv1.PromoteReplicaRequest) (*cat
 	recovered := v.GetRecovery() != nil || mayHaveMoved || v.GetRecoveredFrom() != 0
 	switch {
 	case v.GetRemoving():
-		return nil, nil, resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "volume", Name: name})
+		return nil, nil, resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", subject(v.GetMeta()))
 	case v.GetRecovery() != nil && holdsSuspendedMemory(st, v):
 		return nil, nil, resource.Errorf(resource.ReasonUnsuitable, "%s cannot be promoted: %s", subject(v.GetMeta()), staleMemory)
 	case found == nil && !recovered || found.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING || record.BeingRemoved(found):
 		return nil, nil, resource.Errorf(resource.ReasonUnsuitable,
-			"%s has no replica on server %s that could be promoted",
-			resource.Object{Kind: "volume", Name: name}, req.GetServer())
+			"%s has no replica on server %s that could be promoted", subject(v.GetMeta()), req.GetServer())
 	case !req.GetAcceptLoss():
 		return nil, nil, resource.Errorf(resource.ReasonWouldLoseData,
-			"%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss",
-			resource.Object{Kind: "volume", Name: name})
+			"%s: promoting a replica loses writes that only other replicas have: confirm with --accept-loss", subject(v.GetMeta()))
 	case a != nil && placement.Alive(st, a.GetServerId()) &&
 		st.VolumeStatus.Get(v.GetMeta().GetId()).GetCondition() == argonv1.VolumeCondition_VOLUME_CONDITION_SERVING:
 		return nil, nil, resource.Errorf(resource.ReasonInUse,
 			"%s is being served by server %s and needs no promotion; to promote anyway, first stop the workload that uses it",
-			resource.Object{Kind: "volume", Name: name}, resource.ServerName(st, a.GetServerId()))
+			subject(v.GetMeta()), resource.ServerName(st, a.GetServerId()))
 	}
 	// A promotion overrides the promises of the in-sync replicas.
 	return v, found, resource.CheckFenced(st, st.Machines.Get(a.GetMachineId()), "promote a replica of volume "+name)

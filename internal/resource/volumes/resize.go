@@ -30,7 +30,7 @@ func awaitOnlineResize(ctx context.Context, env *resource.Env, v *catalogv1.Volu
 	if err != nil && (st == nil || ctx.Err() != nil) {
 		return err
 	}
-	is, size := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, humanize.IBytes(v.GetSizeBytes())
+	is, size := subject(v.GetMeta()), humanize.IBytes(v.GetSizeBytes())
 	switch seen := sizeInGuest(st, v); {
 	case seen == nil:
 	case seen.GetSizeBytes() < v.GetSizeBytes():

@@ -43,6 +43,10 @@ type Snapshots struct {
 	Freezer *Freezer
 }
 
+func snapshotSubject(name string) resource.Object {
+	return resource.Object{Kind: resource.KindSnapshot, Name: name}
+}
+
 // findSnapshot looks up a snapshot by volume name and snapshot name.
 func findSnapshot(st *catalog.State, volume, name string) (*catalogv1.Volume, *argonv1.Snapshot, error) {
 	v, ok := resource.ByName(&st.Volumes, volume)
@@ -71,18 +75,16 @@ func checkSnapshotUsable(v *catalogv1.Volume, s *argonv1.Snapshot) error {
 	name := v.GetMeta().GetName() + "/" + s.GetName()
 	switch {
 	case v.GetRemoving():
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed",
-			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", subject(v.GetMeta()))
 	case v.GetRecovery() != nil:
 		return resource.Errorf(resource.ReasonBusy, "%s %s", subject(v.GetMeta()), record.AwaitsRecovery).
 			Suggest(resource.Remedy(resource.ActionShow, "volume", v.GetMeta().GetName()))
 	case s.GetRemoving():
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "snapshot", Name: name})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", snapshotSubject(name))
 	case record.ForBackup(s): // A clone would keep it, outside the project's quota.
-		return resource.Errorf(resource.ReasonInUse, "%s belongs to a backup: take another snapshot",
-			resource.Object{Kind: "snapshot", Name: name})
+		return resource.Errorf(resource.ReasonInUse, "%s belongs to a backup: take another snapshot", snapshotSubject(name))
 	case !record.Taken(s):
-		return resource.Errorf(resource.ReasonBusy, "%s is still being taken: try again", resource.Object{Kind: "snapshot", Name: name})
+		return resource.Errorf(resource.ReasonBusy, "%s is still being taken: try again", snapshotSubject(name))
 	}
 	return nil
 }
@@ -140,7 +142,7 @@ func (s Snapshots) CreateSnapshot(ctx context.Context, req *argonv1.CreateSnapsh
 	}
 	if len(res.GetSnapshots()) < len(ids) {
 		return nil, resource.Errorf(resource.ReasonBeingRemoved, "%s was removed while it was being taken",
-			resource.Object{Kind: "snapshot", Name: req.GetName()})
+			snapshotSubject(req.GetName()))
 	}
 	return res, nil
 }
@@ -205,7 +207,7 @@ func CheckSnapshotPossible(st *catalog.State, v *catalogv1.Volume, name string) 
 	}
 	if snapshotOf(v, name) != nil {
 		return resource.Errorf(resource.ReasonExists, "%s already has a snapshot named %s: choose another name",
-			resource.Object{Kind: "volume", Name: volume}, name)
+			subject(v.GetMeta()), name)
 	}
 	if err := checkAttachable(st, v, "snapshot "+name); err != nil {
 		return err
@@ -213,12 +215,11 @@ func CheckSnapshotPossible(st *catalog.State, v *catalogv1.Volume, name string) 
 	switch {
 	case v.GetRollbackTo() != 0:
 		return resource.Errorf(resource.ReasonBusy,
-			"%s: volume %s is being rolled back; wait for the rollback to finish",
-			resource.Object{Kind: "snapshot", Name: name}, volume).
+			"%s: volume %s is being rolled back; wait for the rollback to finish", snapshotSubject(name), volume).
 			Suggest(resource.Remedy(resource.ActionShow, "volume", volume))
 	case len(v.GetSnapshots()) >= MaxSnapshots:
 		return resource.Errorf(resource.ReasonTooMany, "%s has reached the limit of %d snapshots: remove some first",
-			resource.Object{Kind: "volume", Name: volume}, MaxSnapshots)
+			subject(v.GetMeta()), MaxSnapshots)
 	}
 	return nil
 }
@@ -229,16 +230,14 @@ func checkAttachable(st *catalog.State, v *catalogv1.Volume, what string) error 
 	health, advice := apiview.VolumeHealth(st, v)
 	switch health {
 	case argonv1.VolumeHealth_VOLUME_HEALTH_REMOVING:
-		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what,
-			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s is being removed", what, subject(v.GetMeta()))
 	case argonv1.VolumeHealth_VOLUME_HEALTH_UNAVAILABLE, argonv1.VolumeHealth_VOLUME_HEALTH_CREATING:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is %s: %s", what,
-			resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.FormatEnum(health), advice.GetText()).
+			subject(v.GetMeta()), record.FormatEnum(health), advice.GetText()).
 			Suggest(advice.GetRemedies()...)
 	}
 	if !ReplicasSettled(st, v) && v.GetEpoch() == 0 {
-		return resource.Errorf(resource.ReasonBusy, "%s: %s is still being created: try again",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()})
+		return resource.Errorf(resource.ReasonBusy, "%s: %s is still being created: try again", what, subject(v.GetMeta()))
 	}
 	return cmp.Or(CheckImportComplete(v), checkRestored(v, what), checkNotMoving(v, what))
 }
@@ -259,8 +258,7 @@ func AwaitSnapshots(ctx context.Context, env *resource.Env, ids map[string]uint3
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		return nil, resource.Errorf(resource.ReasonUnavailable,
-			"%s is pending and will be taken as soon as volume %s is available",
-			resource.Object{Kind: "snapshot", Name: name}, waits).
+			"%s is pending and will be taken as soon as volume %s is available", snapshotSubject(name), waits).
 			Suggest(resource.Remedy(resource.ActionShow, "volume", waits), resource.Remedy(resource.ActionRemove, "snapshot", name))
 	}
 	return st, err
@@ -360,7 +358,7 @@ func (s Snapshots) RemoveSnapshot(ctx context.Context, req *argonv1.RemoveSnapsh
 			res.WaitsFor = append(res.WaitsFor, waits...)
 		}
 		d.Put(txn)
-		return resource.CheckLosses(resource.Object{Kind: "snapshot", Name: req.GetName()}, req, losses)
+		return resource.CheckLosses(snapshotSubject(req.GetName()), req, losses)
 	})
 	return res, err
 }
@@ -390,8 +388,7 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *catalogv1.Volume, name 
 	s := snapshotOf(v, name)
 	if v.GetRollbackTo() == s.GetId() {
 		return nil, resource.Errorf(resource.ReasonBusy,
-			"%s is the target of a rollback in progress: wait for the rollback to finish",
-			resource.Object{Kind: "snapshot", Name: full})
+			"%s is the target of a rollback in progress: wait for the rollback to finish", snapshotSubject(full))
 	}
 	clones := lineage.Clones(st, v.GetMeta().GetId(), s.GetId())
 	switch {
@@ -401,7 +398,7 @@ func planSnapshotRemoval(st *catalog.State, d Drafts, v *catalogv1.Volume, name 
 	case !detach:
 		return nil, resource.Errorf(resource.ReasonInUse,
 			"%s based on %s: remove the clones first, or flatten them with --flatten",
-			lineage.DescribeClones(clones), resource.Object{Kind: "snapshot", Name: full})
+			lineage.DescribeClones(clones), snapshotSubject(full))
 	default:
 		record.Snapshot(d.of(v), s.GetId()).Removing = true
 		d.Flatten(clones)
@@ -489,12 +486,12 @@ func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn
 	if to := v.GetRollbackTo(); to != 0 {
 		return resource.Errorf(resource.ReasonBusy,
 			"%s: %s is already being rolled back to snapshot %s: wait for the rollback to finish",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, record.Snapshot(v, to).GetName())
+			what, subject(v.GetMeta()), record.Snapshot(v, to).GetName())
 	}
 	for _, o := range v.GetSnapshots() {
 		if !record.Taken(o) {
 			return resource.Errorf(resource.ReasonBusy, "%s: %s of volume %s is being taken: wait for it to finish",
-				what, resource.Object{Kind: "snapshot", Name: o.GetName()}, v.GetMeta().GetName())
+				what, snapshotSubject(o.GetName()), v.GetMeta().GetName())
 		}
 	}
 	v = proto.CloneOf(v)

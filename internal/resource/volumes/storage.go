@@ -54,7 +54,7 @@ func checkSatisfiable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Stor
 	suits := func(d *argonv1.Disk) bool {
 		return record.AcceptsReplicas(d, want) && (driver.Of(v).DataDisks || record.DiskName(d) == record.MainDisk)
 	}
-	is, suit, classes := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, 0, map[string]bool{"": true}
+	is, suit, classes := subject(v.GetMeta()), 0, map[string]bool{"": true}
 	for s := range st.Servers.Values() {
 		for _, d := range s.GetDisks() {
 			classes[d.GetClass()] = true
@@ -91,7 +91,7 @@ func planStorage(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage, 
 	if err := SetStorage(st, v, want); err != nil {
 		return err
 	}
-	is, after := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, st.Clone()
+	is, after := subject(v.GetMeta()), st.Clone()
 	for _, descendant := range descendants(st, v) {
 		next, own := inheritStorage(descendant.GetStorage(), was, want.GetServerLabels())
 		if own != "" {

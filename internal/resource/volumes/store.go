@@ -145,8 +145,7 @@ func planMove(st *catalog.State, txn *catalog.Txn, v *catalogv1.Volume, req *arg
 	}
 	if _, err := placement.PlaceReplicas(st,
 		placement.Replicas{Count: int(v.GetDesiredReplicas()), SizeBytes: v.GetSizeBytes(), Storage: v.GetStorage()}); err != nil {
-		return resource.Errorf(resource.ReasonNoCapacity, "cannot move %s to the mirror: %w",
-			resource.Object{Kind: "volume", Name: name}, err)
+		return resource.Errorf(resource.ReasonNoCapacity, "cannot move %s to the mirror: %w", subject(v.GetMeta()), err)
 	}
 	return nil
 }
@@ -161,7 +160,7 @@ func usersOf(st *catalog.State, v *catalogv1.Volume) []string {
 // checkMovable returns an error if a move would lose something, or has to wait for other work.
 func checkMovable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage) error {
 	const what = "cannot move"
-	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
+	is := subject(v.GetMeta())
 	switch {
 	case driver.Of(v).Local || want.GetStore() == driver.LocalName:
 		return resource.Errorf(resource.ReasonUnsuitable, "%s %s: the local store does not support moves", what, is)
@@ -190,5 +189,5 @@ func checkNotMoving(v *catalogv1.Volume, what string) error {
 		return nil
 	}
 	return resource.Errorf(resource.ReasonBusy, "%s: %s is moving to store %s: wait, or cancel the move by moving the volume to store %s",
-		what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, v.GetMove().GetStore(), driver.StoreName(v))
+		what, subject(v.GetMeta()), v.GetMove().GetStore(), driver.StoreName(v))
 }

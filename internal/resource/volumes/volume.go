@@ -185,7 +185,7 @@ func placeVolume(env *resource.Env, st *catalog.State, store driver.Driver, v *c
 		return env.Ledgers.Of(st).PlaceReplicas(want)
 	}
 	if err := store.Place(v, choose, env.Now()); err != nil {
-		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, err)
+		return resource.Errorf(resource.ReasonNoCapacity, "%s: %w", subject(v.GetMeta()), err)
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func requireCapability(v *catalogv1.Volume, supported bool, what string) error {
 	if !supported {
 		store := driver.For(v).Description()
 		return resource.Errorf(resource.ReasonUnsuitable, "%s: %s is a %s volume, which %s",
-			what, resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}, store.Name, store.Limits)
+			what, subject(v.GetMeta()), store.Name, store.Limits)
 	}
 	return nil
 }
@@ -266,6 +266,7 @@ type cloneSource struct {
 // baseOf resolves the clone source of a new volume. It adds the source to txn so that the source
 // cannot be removed before the commit.
 func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSource, error) {
+	is := resource.Object{Kind: catalog.KindVolume, Name: want.Name}
 	switch {
 	case want.Image != "" && want.Snapshot != "":
 		return cloneSource{}, resource.Invalidf("volume %s: specify an image or a snapshot, not both", want.Name)
@@ -277,34 +278,29 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 			return cloneSource{}, resource.NotFound("image", want.Image)
 		}
 		if i.GetRemoving() {
-			return cloneSource{}, resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed",
-				resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+			return cloneSource{}, resource.Errorf(resource.ReasonBeingRemoved, "%s: image %s is being removed", is, want.Image)
 		}
 		if format := image.Format(i.GetSourceFormat()); format.IsBootFile() {
 			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
-				"%s: image %s is not a disk image: use it with --%s",
-				resource.Object{Kind: "volume", Name: want.Name}, want.Image, format)
+				"%s: image %s is not a disk image: use it with --%s", is, want.Image, format)
 		}
 		if i.GetSourceFormat() == string(image.App) {
 			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
-				"%s: image %s is an app image, not a disk image",
-				resource.Object{Kind: "volume", Name: want.Name}, want.Image).
+				"%s: image %s is an app image, not a disk image", is, want.Image).
 				Suggest(resource.Remedy(resource.ActionRunAppImage, "app", ""), resource.Remedy(resource.ActionRunAppImage, "machine", ""))
 		}
 		if size := i.GetSizeBytes(); want.Medium == argonv1.Medium_MEDIUM_FLOPPY && (size > maxFloppy || size%512 != 0) {
 			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
 				"%s: image %s (%s) is not a floppy image (want whole sectors, at most 2,880 KiB)",
-				resource.Object{Kind: "volume", Name: want.Name}, want.Image, humanize.IBytes(size))
+				is, want.Image, humanize.IBytes(size))
 		}
 		if isCD := i.GetSourceFormat() == string(image.ISO); isCD != (want.Medium == argonv1.Medium_MEDIUM_CD) {
 			if isCD {
 				return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
-					"%s: image %s is a CD image, not a disk image: attach it with --cdrom %s",
-					resource.Object{Kind: "volume", Name: want.Name}, want.Image, want.Image)
+					"%s: image %s is a CD image, not a disk image: attach it with --cdrom %s", is, want.Image, want.Image)
 			}
 			return cloneSource{}, resource.Errorf(resource.ReasonUnsuitable,
-				"%s: image %s is a disk image, not a CD image: use an image imported from an ISO file",
-				resource.Object{Kind: "volume", Name: want.Name}, want.Image)
+				"%s: image %s is a disk image, not a CD image: use an image imported from an ISO file", is, want.Image)
 		}
 		txn.Touch(i) // A machine can use one image for several volumes.
 		return cloneSource{&argonv1.Base{ImageId: i.GetMeta().GetId()}, "image " + want.Image, i.GetSizeBytes()}, nil
@@ -364,7 +360,7 @@ func checkNoClones(st *catalog.State, v *catalogv1.Volume) error {
 	if clones := lineage.Clones(st, v.GetMeta().GetId(), 0); len(clones) > 0 {
 		return resource.Errorf(resource.ReasonInUse,
 			"%s based on snapshots of %s and must be removed or flattened first",
-			lineage.DescribeClones(clones), resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}).
+			lineage.DescribeClones(clones), subject(v.GetMeta())).
 			Suggest(resource.Remedy(resource.ActionFlatten, "volume", clones[0].GetMeta().GetName()))
 	}
 	return nil

@@ -29,7 +29,7 @@ func (s Service) TrustVolume(ctx context.Context, req *argonv1.TrustVolumeReques
 // containers. It fails while a machine or a client can write to v, because the operator cannot
 // vouch for data that has not been written yet.
 func planTrust(st *catalog.State, v *catalogv1.Volume) error {
-	is := resource.Object{Kind: "volume", Name: v.GetMeta().GetName()}
+	is := subject(v.GetMeta())
 	for _, m := range []*catalogv1.Machine{MachineUsing(st, v), st.Machines.Get(v.GetAttachment().GetMachineId())} {
 		if m != nil && !record.IsContainer(m) {
 			return resource.Errorf(resource.ReasonInUse,
