@@ -84,7 +84,7 @@ type Object struct{ Kind, Name string }
 
 func (r Object) String() string { return r.Kind + " " + r.Name }
 
-// Errorf returns an error with a message formatted by fmt.Errorf. If an argument is a Resource, the
+// Errorf returns an error with a message formatted by fmt.Errorf. If an argument is an Object, the
 // first such argument becomes the object that the error is about. If an argument is an error, its
 // suggested actions (remedies) are copied to the new error.
 func Errorf(reason argonv1.ErrorReason, format string, args ...any) *Error {

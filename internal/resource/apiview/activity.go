@@ -104,7 +104,6 @@ func imageFetchProgress(st *catalog.State, v *catalogv1.Volume, r *argonv1.Repli
 	return ""
 }
 
-// snapshotSize returns the size of the volume's named snapshot.
 func snapshotSize(v *catalogv1.Volume, name string) uint64 {
 	for _, s := range v.GetSnapshots() {
 		if s.GetName() == name {

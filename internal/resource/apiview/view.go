@@ -18,8 +18,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file contains the pure functions that convert records to API views.
-
 const (
 	creating  = argonv1.ReplicaState_REPLICA_STATE_CREATING
 	outOfSync = argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC

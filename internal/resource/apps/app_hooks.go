@@ -14,7 +14,6 @@ import (
 
 const maxHookBytes = 16 << 10
 
-// checkBackupHooks validates an app's backup hooks.
 func checkBackupHooks(st *catalog.State, app *catalogv1.App) error {
 	is, hooks := resourceOf(app), app.GetSpec().GetBackupHooks()
 	switch {

@@ -222,7 +222,6 @@ func (p *logMerger) add(l *argonv1.ReadAppLogResponse) error {
 	return nil
 }
 
-// sendSorted sends the collected lines in chronological order.
 func (p *logMerger) sendSorted(send func(*argonv1.ReadAppLogResponse) error) error {
 	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
 		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())

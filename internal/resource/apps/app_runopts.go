@@ -35,7 +35,6 @@ var (
 	dnsOption = regexp.MustCompile(`^[a-z][a-z0-9_-]{0,31}(:\d{1,5})?$`)
 )
 
-// checkRunOptions validates an app's runtime options.
 func checkRunOptions(is resource.Object, s *argonv1.AppSpec) error {
 	c := s.GetTemplate().GetContainer()
 	err := cmp.Or(

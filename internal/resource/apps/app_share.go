@@ -40,7 +40,6 @@ func checkNotFileServer(name string, s *argonv1.AppSpec) error {
 	return nil
 }
 
-// checkAppShares validates the shares that an app mounts.
 func checkAppShares(st *catalog.State, app *catalogv1.App) error {
 	s := app.GetSpec().GetTemplate()
 	var taken []string

@@ -78,7 +78,6 @@ func (s Service) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequ
 	return res, nil
 }
 
-// apiAddresses returns the API addresses of all servers.
 func apiAddresses(st *catalog.State) []string {
 	var all []string
 	for _, s := range resource.SortedRecords(&st.Servers) {

@@ -47,7 +47,7 @@ const (
 type Service struct {
 	Env *resource.Env
 	// Backups holds the IDs of the confined servers that are receiving a copy of the catalog. All
-	// Cluster values on one server must share the same map.
+	// Service values on one server must share the same map.
 	Backups *sync.Map
 }
 

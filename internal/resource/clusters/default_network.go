@@ -22,7 +22,6 @@ func (Bootstrap) checkDefaultNetwork(subnets []string) error {
 	return err
 }
 
-// createDefaultNetwork creates a new cluster's default network.
 func (s Bootstrap) createDefaultNetwork(ctx context.Context, subnets []string) error {
 	if slices.Equal(subnets, []string{noNetwork}) {
 		return nil

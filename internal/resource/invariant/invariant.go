@@ -87,7 +87,6 @@ func Format(f *argonv1.Finding) string {
 	return fmt.Sprintf("%s: %s %s: %s", f.GetInvariant(), f.GetKind(), f.GetName(), f.GetMessage())
 }
 
-// report collects findings.
 type report []*argonv1.Finding
 
 // subject adds the findings about one object to a report.

@@ -118,7 +118,6 @@ func checkXenBoot(ctx context.Context, w standard.Write, s *argonv1.MachineSpec)
 		resource.Object{Kind: "image", Name: s.GetImage()}, record.FormatEnum(mode), missing)
 }
 
-// checkBootImages validates a machine's direct kernel boot.
 func checkBootImages(st *catalog.State, m *catalogv1.Machine) error {
 	boot, name := m.GetSpec().GetDirectBoot(), m.GetMeta().GetName()
 	switch line := boot.GetCommandLine(); {

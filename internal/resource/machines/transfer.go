@@ -408,7 +408,7 @@ func (s Service) ExportMachine(
 	return err
 }
 
-// withAllAttached is like withAttached, for several volumes.
+// withAllAttached is like volumes.WhileAttached, for several volumes.
 func withAllAttached(
 	ctx context.Context, env *resource.Env, disks []*catalogv1.Volume, before []string,
 	do func(ctx context.Context, uris []string) error,

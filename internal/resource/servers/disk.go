@@ -13,8 +13,6 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
-// This file implements the operations on servers' disks.
-
 func checkClass(class string) error {
 	if class == "" {
 		return nil

@@ -57,7 +57,6 @@ func (s Host) remoteServer(ctx context.Context, name string) (*argonv1.Server, *
 	return remote, env, err
 }
 
-// readRemoteLog relays another server's log.
 func readRemoteLog(
 	ctx context.Context, env *resource.Env, remote *argonv1.Server, m *argonv1.ReadLogRequest, send func(*argonv1.ReadLogResponse) error,
 ) error {

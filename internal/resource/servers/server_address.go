@@ -73,7 +73,6 @@ func (s Service) SetServer(ctx context.Context, req *argonv1.SetServerRequest) (
 	return servers.SetServer(ctx, req)
 }
 
-// changeLocalAddress changes the address or the data address of this server.
 func (s Service) changeLocalAddress(ctx context.Context, req *argonv1.SetServerRequest) error {
 	switch data := req.GetDataAddress(); data {
 	case "":

@@ -26,7 +26,6 @@ const (
 	layerBytes = 64 * resource.MiB
 )
 
-// checkName validates the name of a new share.
 func checkName(name string) error {
 	if err := resource.CheckName(kind, name); err != nil {
 		return err

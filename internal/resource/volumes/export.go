@@ -148,7 +148,6 @@ func planExport(ctx context.Context, env *resource.Env, m *argonv1.ExportVolumeR
 	return what, nil
 }
 
-// header returns the stream header for the export.
 func (e exportPlan) header() stream.Header {
 	h := stream.Header{
 		ClusterID: e.cluster, VolumeID: e.volume.GetMeta().GetId(), VolumeName: e.volume.GetMeta().GetName(),

@@ -22,7 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/stream"
 )
 
-// The label labelOrigin is set on an imported snapshot, and identifies the snapshot from which it was exported.
+// labelOrigin is the label of an imported snapshot that identifies the snapshot from which it was exported.
 const labelOrigin = "argon/origin"
 
 type importVolumeStream = resource.Stream[argonv1.ImportVolumeRequest, argonv1.ImportVolumeResponse]
@@ -87,7 +87,6 @@ func (s Service) ImportVolume(ctx context.Context, from importVolumeStream) erro
 	return from.Send(res)
 }
 
-// importer holds the state of one import.
 type importer struct {
 	*resource.Env
 	freezer  *Freezer

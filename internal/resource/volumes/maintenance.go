@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file implements resizing, flattening and scrubbing of volumes. Each operation sets desired
+// This file implements flattening and scrubbing of volumes. Each operation sets desired
 // state in the volume's record, and the primary or the agents carry it out.
 
 // checkGrowth returns an error if size is invalid or would shrink the volume.

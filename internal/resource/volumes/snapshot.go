@@ -47,7 +47,6 @@ func snapshotSubject(name string) resource.Object {
 	return resource.Object{Kind: resource.KindSnapshot, Name: name}
 }
 
-// findSnapshot looks up a snapshot by volume name and snapshot name.
 func findSnapshot(st *catalog.State, volume, name string) (*catalogv1.Volume, *argonv1.Snapshot, error) {
 	v, ok := resource.ByName(&st.Volumes, volume)
 	if !ok {
@@ -291,7 +290,6 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 	}, nil
 }
 
-// volumeSnapshot pairs a snapshot with its volume.
 type volumeSnapshot struct {
 	*argonv1.Snapshot
 	volume *catalogv1.Volume

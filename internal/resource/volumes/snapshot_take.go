@@ -11,7 +11,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-// snapshotSet is the result of takeSnapshots.
 type snapshotSet struct {
 	// ids are the snapshots' IDs by volume ID. They are set once the snapshots are requested,
 	// even if taking them fails.

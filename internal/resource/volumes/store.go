@@ -183,7 +183,6 @@ func checkMovable(st *catalog.State, v *catalogv1.Volume, want *argonv1.Storage)
 	return checkAttachable(st, v, what)
 }
 
-// checkNotMoving returns an error if the volume is moving to another store.
 func checkNotMoving(v *catalogv1.Volume, what string) error {
 	if v.GetMove() == nil {
 		return nil
