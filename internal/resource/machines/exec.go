@@ -100,6 +100,7 @@ func ExecHere(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	input, typed := io.Pipe()
+	defer input.Close() // Exec closes it only if the command has started.
 	out := &printer{stream: stream}
 	o := container.ExecOptions{
 		Args: start.GetCommand(), User: start.GetUser(), WorkDir: start.GetWorkDir(), Env: start.GetEnvironment(),
