@@ -44,7 +44,7 @@ func clientListCommand(sess *session.Session) *cobra.Command {
 		}
 		type certificate = *argonv1.ClientCertificate
 		return output.PrintList(sess.Out, *f, list, []output.Column[certificate]{
-			{Name: "name", Value: func(c certificate) output.Cell { return output.Plain(c.GetClient()) }},
+			output.Text("name", certificate.GetClient),
 			{Name: "state", Value: clientState},
 			{Name: "user", Value: func(c certificate) output.Cell {
 				if c.GetMetricsOnly() {
@@ -52,9 +52,9 @@ func clientListCommand(sess *session.Session) *cobra.Command {
 				}
 				return output.Plain(cmp.Or(c.GetUser(), "(cluster admin)"))
 			}},
-			{Name: "expires", Value: func(c certificate) output.Cell { return output.Plain(output.Time(c.GetExpires())) }},
-			{Name: "issued by", Value: func(c certificate) output.Cell { return output.Plain(cmp.Or(c.GetIssuedBy(), "-")) }},
-			{Name: "serial", Value: func(c certificate) output.Cell { return output.Plain(c.GetSerial()) }},
+			output.Text("expires", func(c certificate) string { return output.Time(c.GetExpires()) }),
+			output.Text("issued by", certificate.GetIssuedBy),
+			output.Text("serial", certificate.GetSerial),
 		})
 	})
 	return cmd

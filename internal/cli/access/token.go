@@ -98,15 +98,11 @@ func tokenListCommand(sess *session.Session) *cobra.Command {
 			return err
 		}
 		return output.PrintList(sess.Out, *f, list, []output.Column[*argonv1.Token]{
-			output.Text("id", func(t *argonv1.Token) string { return t.GetId() }),
+			output.Text("id", (*argonv1.Token).GetId),
 			{Name: "state", Value: func(t *argonv1.Token) output.Cell { return tokenState(sess, t, servers) }},
-			{
-				Name: "roles", Value: func(t *argonv1.Token) output.Cell {
-					return output.Plain(cmp.Or(record.RoleList(t.GetRoles()), "all"))
-				},
-			},
-			{Name: "expires", Value: func(t *argonv1.Token) output.Cell { return output.Plain(output.Time(t.GetExpires())) }},
-			{Name: "age", Value: func(t *argonv1.Token) output.Cell { return output.Plain(output.Age(sess.Now(), t.GetCreated())) }},
+			output.Text("roles", func(t *argonv1.Token) string { return cmp.Or(record.RoleList(t.GetRoles()), "all") }),
+			output.Text("expires", func(t *argonv1.Token) string { return output.Time(t.GetExpires()) }),
+			output.Text("age", func(t *argonv1.Token) string { return output.Age(sess.Now(), t.GetCreated()) }),
 		})
 	})
 	return cmd

@@ -260,10 +260,10 @@ var appColumns = []output.Column[*argonv1.App]{
 		}
 		return c
 	}},
-	{Name: "image", Value: func(v *argonv1.App) output.Cell { return output.Plain(v.GetStatus().GetImage()) }},
-	{Name: "ports", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(workload.FormatPorts(v.GetSpec().GetTemplate().GetPorts()))
-	}},
+	output.Text("image", func(v *argonv1.App) string { return v.GetStatus().GetImage() }),
+	output.Text("ports", func(v *argonv1.App) string {
+		return workload.FormatPorts(v.GetSpec().GetTemplate().GetPorts())
+	}),
 	{Name: "revision", Value: func(v *argonv1.App) output.Cell { return output.Number(v.GetStatus().GetRevision()) }},
 	{Name: "problem", Value: func(v *argonv1.App) output.Cell {
 		return output.Cell{Text: appProblem(v), Color: output.Yellow}
@@ -286,25 +286,25 @@ var Details = []output.Column[*argonv1.App]{
 		return output.Plain(strings.Join(list, "; "))
 	}},
 	output.Text("schedule", formatSchedule),
-	{Name: "next run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetNextRun())) }},
-	{Name: "last run", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunStarted())) }},
-	{Name: "ended", Value: func(v *argonv1.App) output.Cell { return output.Plain(output.Time(v.GetStatus().GetRunEnded())) }},
+	output.Text("next run", func(v *argonv1.App) string { return output.Time(v.GetStatus().GetNextRun()) }),
+	output.Text("last run", func(v *argonv1.App) string { return output.Time(v.GetStatus().GetRunStarted()) }),
+	output.Text("ended", func(v *argonv1.App) string { return output.Time(v.GetStatus().GetRunEnded()) }),
 	output.Text("memory", func(v *argonv1.App) string {
 		return output.Bytes(v.GetSpec().GetTemplate().GetMemoryBytes())
 	}),
-	{Name: "writable layer", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(output.Bytes(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
-			container.DefaultLayerBytes)))
-	}},
+	output.Text("writable layer", func(v *argonv1.App) string {
+		return output.Bytes(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetWritableLayerBytes(),
+			container.DefaultLayerBytes))
+	}),
 	{Name: "pids limit", Value: func(v *argonv1.App) output.Cell {
 		return output.Number(cmp.Or(v.GetSpec().GetTemplate().GetContainer().GetPidsLimit(), container.DefaultPidsLimit))
 	}},
-	{Name: "capabilities", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(strings.Join(v.GetSpec().GetTemplate().GetContainer().GetCapabilities(), ","))
-	}},
-	{Name: "options", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(formatOptions(v.GetSpec().GetTemplate().GetContainer()))
-	}},
+	output.Text("capabilities", func(v *argonv1.App) string {
+		return strings.Join(v.GetSpec().GetTemplate().GetContainer().GetCapabilities(), ",")
+	}),
+	output.Text("options", func(v *argonv1.App) string {
+		return formatOptions(v.GetSpec().GetTemplate().GetContainer())
+	}),
 	{Name: "on failure", Value: func(v *argonv1.App) output.Cell {
 		if policy := v.GetSpec().GetTemplate().GetOnFailure(); policy != argonv1.FailoverPolicy_FAILOVER_POLICY_UNSPECIFIED {
 			return output.Plain(record.FormatEnum(policy))
@@ -324,9 +324,9 @@ var Details = []output.Column[*argonv1.App]{
 	output.Text("update deadline", func(v *argonv1.App) string {
 		return output.Duration(appplan.UpdateDeadline(v.GetSpec()))
 	}),
-	{Name: "shares", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(workload.FormatShares(v.GetSpec().GetTemplate().GetShares()))
-	}},
+	output.Text("shares", func(v *argonv1.App) string {
+		return workload.FormatShares(v.GetSpec().GetTemplate().GetShares())
+	}),
 	{Name: "volumes", Value: func(v *argonv1.App) output.Cell {
 		var list []string
 		for _, volume := range v.GetSpec().GetVolumes() {
@@ -344,12 +344,12 @@ var Details = []output.Column[*argonv1.App]{
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},
-	{Name: "messaging group", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(v.GetSpec().GetTemplate().GetContainer().GetMessagingGroup())
-	}},
-	{Name: "allows messaging", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(strings.Join(v.GetSpec().GetAllowMessaging(), ", "))
-	}},
+	output.Text("messaging group", func(v *argonv1.App) string {
+		return v.GetSpec().GetTemplate().GetContainer().GetMessagingGroup()
+	}),
+	output.Text("allows messaging", func(v *argonv1.App) string {
+		return strings.Join(v.GetSpec().GetAllowMessaging(), ", ")
+	}),
 	{Name: "secrets", Value: func(v *argonv1.App) output.Cell {
 		var list []string
 		for _, use := range v.GetSpec().GetTemplate().GetContainer().GetSecrets() {
@@ -357,16 +357,16 @@ var Details = []output.Column[*argonv1.App]{
 		}
 		return output.Plain(strings.Join(list, ", "))
 	}},
-	{Name: "labels", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
-	}},
+	output.Text("labels", func(v *argonv1.App) string {
+		return output.Labels(v.GetMeta().GetLabels())
+	}),
 	{Name: "deletion protection", Value: func(v *argonv1.App) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
-	{Name: "changed", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
-	}},
-	{Name: "created", Value: func(v *argonv1.App) output.Cell {
-		return output.Plain(output.Time(v.GetMeta().GetCreated()))
-	}},
+	output.Text("changed", func(v *argonv1.App) string {
+		return workload.FormatChange(v.GetMeta().GetLastChange())
+	}),
+	output.Text("created", func(v *argonv1.App) string {
+		return output.Time(v.GetMeta().GetCreated())
+	}),
 	output.Text("id", func(v *argonv1.App) string { return v.GetMeta().GetId() }),
 }
 
@@ -384,16 +384,16 @@ func instanceColumns(sess *session.Session) []output.Column[*argonv1.Machine] {
 	return []output.Column[view]{
 		{Name: "instance", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetInstanceOf().GetNumber()) }},
 		{Name: "state", Value: InstanceSummary},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServerName()) }},
-		{Name: "addresses", Value: func(v view) output.Cell { return output.Plain(strings.Join(workload.Addresses(v), ",")) }},
+		output.Text("server", func(v view) string { return v.GetStatus().GetServerName() }),
+		output.Text("addresses", func(v view) string { return strings.Join(workload.Addresses(v), ",") }),
 		{Name: "revision", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetInstanceOf().GetRevision()) }},
-		{Name: "since", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
-		}},
+		output.Text("since", func(v view) string {
+			return output.Age(sess.Now(), v.GetStatus().GetSince())
+		}),
 		{Name: "failover", Value: failoverCell},
-		{Name: "reason", Value: func(v view) output.Cell {
-			return output.Plain(cmp.Or(instanceReason(v.GetStatus()), instanceNote(v)))
-		}},
+		output.Text("reason", func(v view) string {
+			return cmp.Or(instanceReason(v.GetStatus()), instanceNote(v))
+		}),
 	}
 }
 
@@ -422,14 +422,14 @@ func instanceReason(s *argonv1.MachineStatus) string {
 func revisionColumns() []output.Column[*argonv1.AppRevision] {
 	return []output.Column[*argonv1.AppRevision]{
 		{Name: "revision", Value: func(r *argonv1.AppRevision) output.Cell { return output.Number(r.GetRevision()) }},
-		{Name: "until", Value: func(r *argonv1.AppRevision) output.Cell { return output.Plain(output.Time(r.GetSince())) }},
+		output.Text("until", func(r *argonv1.AppRevision) string { return output.Time(r.GetSince()) }),
 		{Name: "command", Value: func(r *argonv1.AppRevision) output.Cell {
 			c := r.GetSpec().GetTemplate().GetContainer()
 			return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
 		}},
-		{Name: "image", Value: func(r *argonv1.AppRevision) output.Cell {
-			return output.Plain(r.GetSpec().GetTemplate().GetContainer().GetImageId())
-		}},
+		output.Text("image", func(r *argonv1.AppRevision) string {
+			return r.GetSpec().GetTemplate().GetContainer().GetImageId()
+		}),
 		{Name: "failure", Value: func(r *argonv1.AppRevision) output.Cell {
 			return output.Cell{Text: r.GetFailure(), Color: output.Yellow}
 		}},

@@ -80,9 +80,9 @@ variables and command lines are.`,
 }
 
 var columns = []output.Column[*argonv1.Document]{
-	{Name: "kind", Value: func(r *argonv1.Document) output.Cell { return output.Plain(r.GetKind()) }},
-	output.Text("name", func(r *argonv1.Document) string { return r.GetName() }),
-	{Name: "labels", Value: func(r *argonv1.Document) output.Cell { return output.Plain(output.Labels(r.GetLabels())) }},
+	output.Text("kind", (*argonv1.Document).GetKind),
+	output.Text("name", (*argonv1.Document).GetName),
+	output.Text("labels", func(r *argonv1.Document) string { return output.Labels(r.GetLabels()) }),
 }
 
 // printResources prints a table, a stream of YAML documents, or a JSON array of the documents.

@@ -111,7 +111,7 @@ func change(before, after float64) output.Cell {
 }
 
 var balanceServerColumns = []output.Column[*argonv1.BalanceServer]{
-	{Name: "server", Value: func(s *argonv1.BalanceServer) output.Cell { return output.Plain(s.GetServerName()) }},
+	output.Text("server", (*argonv1.BalanceServer).GetServerName),
 	{Name: "cpus", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetCpus()) }},
 	{Name: "memory", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetMemory()) }},
 	{Name: "disk allocated", Value: func(s *argonv1.BalanceServer) output.Cell { return percent(s.GetDiskAllocated()) }},
@@ -131,8 +131,8 @@ var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
 		}
 		return output.Plain("machine " + m.GetMachineName())
 	}},
-	{Name: "from", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(m.GetFromServerName()) }},
-	{Name: "to", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(m.GetToServerName()) }},
+	output.Text("from", (*argonv1.BalanceMove).GetFromServerName),
+	output.Text("to", (*argonv1.BalanceMove).GetToServerName),
 	{Name: "improves", Value: func(m *argonv1.BalanceMove) output.Cell {
 		if m.GetImproves() == "disk" {
 			return output.Plain("disk used")
@@ -141,7 +141,7 @@ var balanceMoveColumns = []output.Column[*argonv1.BalanceMove]{
 	}},
 	{Name: "on source", Value: func(m *argonv1.BalanceMove) output.Cell { return change(m.GetFromBefore(), m.GetFromAfter()) }},
 	{Name: "on target", Value: func(m *argonv1.BalanceMove) output.Cell { return change(m.GetToBefore(), m.GetToAfter()) }},
-	{Name: "size", Value: func(m *argonv1.BalanceMove) output.Cell { return output.Plain(humanize.IBytes(m.GetBytes())) }},
+	output.Text("size", func(m *argonv1.BalanceMove) string { return humanize.IBytes(m.GetBytes()) }),
 	{Name: "status", Value: func(m *argonv1.BalanceMove) output.Cell {
 		if m.GetInProgress() {
 			return output.Plain("in progress")

@@ -63,17 +63,17 @@ func checkpointColumns(sess *session.Session) []output.Column[*argonv1.Checkpoin
 	type view = *argonv1.CheckpointView
 	return []output.Column[view]{
 		output.Text("name", func(v view) string { return v.GetCheckpoint().GetMeta().GetName() }),
-		{Name: "machine", Value: func(v view) output.Cell { return output.Plain(v.GetMachineName()) }},
+		output.Text("machine", view.GetMachineName),
 		{Name: "state", Value: checkpointState},
-		{Name: "purpose", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetCheckpoint().GetPurpose())) }},
+		output.Text("purpose", func(v view) string { return record.FormatEnum(v.GetCheckpoint().GetPurpose()) }),
 		output.Text("size", func(v view) string { return output.Bytes(v.GetCheckpoint().GetStoredBytes()) }),
-		{Name: "pause", Value: func(v view) output.Cell { return output.Plain(formatPause(v.GetCheckpoint())) }},
-		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetCheckpoint().GetMeta().GetCreated()))
-		}},
-		{Name: "reason", Value: func(v view) output.Cell {
-			return output.Plain(cmp.Or(v.GetCheckpoint().GetReason(), v.GetUnusableReason(), v.GetCheckpoint().GetPauseReason()))
-		}},
+		output.Text("pause", func(v view) string { return formatPause(v.GetCheckpoint()) }),
+		output.Text("age", func(v view) string {
+			return output.Age(sess.Now(), v.GetCheckpoint().GetMeta().GetCreated())
+		}),
+		output.Text("reason", func(v view) string {
+			return cmp.Or(v.GetCheckpoint().GetReason(), v.GetUnusableReason(), v.GetCheckpoint().GetPauseReason())
+		}),
 	}
 }
 
@@ -122,11 +122,11 @@ func Print(sess *session.Session, f output.Format, v *argonv1.CheckpointView) er
 
 // checkpointDetails are the extra fields shown for a single checkpoint.
 var checkpointDetails = []output.Column[*argonv1.CheckpointView]{
-	{Name: "unusable", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetUnusableReason()) }},
-	{Name: "taken", Value: func(v *argonv1.CheckpointView) output.Cell {
-		return output.Plain(output.Time(v.GetCheckpoint().GetTaken()))
-	}},
-	{Name: "on server", Value: func(v *argonv1.CheckpointView) output.Cell { return output.Plain(v.GetServerName()) }},
+	output.Text("unusable", (*argonv1.CheckpointView).GetUnusableReason),
+	output.Text("taken", func(v *argonv1.CheckpointView) string {
+		return output.Time(v.GetCheckpoint().GetTaken())
+	}),
+	output.Text("on server", (*argonv1.CheckpointView).GetServerName),
 	output.Text("memory", func(v *argonv1.CheckpointView) string {
 		return output.Bytes(v.GetCheckpoint().GetMemoryBytes())
 	}),

@@ -365,7 +365,7 @@ func (s *settingFlags) read(cmd *cobra.Command, has func(flag string) bool) (*ar
 }
 
 var clusterFields = []output.Column[*argonv1.Cluster]{
-	output.Text("cluster", func(c *argonv1.Cluster) string { return c.GetName() }),
+	output.Text("cluster", (*argonv1.Cluster).GetName),
 	{Name: "high availability", Value: func(c *argonv1.Cluster) output.Cell {
 		if since := c.GetHaPaused(); since != nil {
 			return output.Cell{Text: "paused since " + output.Time(since), Color: output.Yellow}
@@ -385,9 +385,9 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 		}
 		return duration(c.GetSettings().GetScrubInterval(), record.DefaultScrubInterval)
 	}},
-	{Name: "default store", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(cmp.Or(c.GetSettings().GetDefaultStore(), "mirror"))
-	}},
+	output.Text("default store", func(c *argonv1.Cluster) string {
+		return cmp.Or(c.GetSettings().GetDefaultStore(), "mirror")
+	}),
 	{Name: "cpu overcommit", Value: func(c *argonv1.Cluster) output.Cell {
 		return output.Number(cmp.Or(c.GetSettings().GetCpuOvercommit(), record.DefaultCPUOvercommit))
 	}},
@@ -397,19 +397,19 @@ var clusterFields = []output.Column[*argonv1.Cluster]{
 	output.Text("max unpacked image", func(c *argonv1.Cluster) string {
 		return output.Bytes(record.MaxUnpackedImageBytes(c.GetSettings()))
 	}),
-	{Name: "cpu", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(cmp.Or(c.GetSettings().GetCpuModel(), record.FormatEnum(c.GetSettings().GetCpuLevel()), "auto"))
-	}},
-	{Name: "balance", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(balance.Settings(c.GetSettings())) }},
-	{Name: "import allow", Value: func(c *argonv1.Cluster) output.Cell {
-		return output.Plain(strings.Join(c.GetSettings().GetImportAllow(), ","))
-	}},
+	output.Text("cpu", func(c *argonv1.Cluster) string {
+		return cmp.Or(c.GetSettings().GetCpuModel(), record.FormatEnum(c.GetSettings().GetCpuLevel()), "auto")
+	}),
+	output.Text("balance", func(c *argonv1.Cluster) string { return balance.Settings(c.GetSettings()) }),
+	output.Text("import allow", func(c *argonv1.Cluster) string {
+		return strings.Join(c.GetSettings().GetImportAllow(), ",")
+	}),
 	output.Text("cloud images", func(c *argonv1.Cluster) string {
 		return strings.Join(fetch.CloudNames(fetch.CloudImages(c.GetSettings())), ", ")
 	}),
 	{Name: "incarnation", Value: func(c *argonv1.Cluster) output.Cell { return output.Number(c.GetIncarnation()) }},
-	{Name: "created", Value: func(c *argonv1.Cluster) output.Cell { return output.Plain(output.Time(c.GetCreated())) }},
-	output.Text("id", func(c *argonv1.Cluster) string { return c.GetId() }),
+	output.Text("created", func(c *argonv1.Cluster) string { return output.Time(c.GetCreated()) }),
+	output.Text("id", (*argonv1.Cluster).GetId),
 }
 
 // duration formats a duration setting, using the default if it is 0.

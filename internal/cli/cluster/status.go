@@ -86,7 +86,7 @@ var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "state", Value: statusState},
 	output.Text("cluster", func(s *argonv1.StatusResponse) string { return s.GetCluster().GetName() }),
 	output.Text("server", func(s *argonv1.StatusResponse) string { return s.GetServer().GetMeta().GetName() }),
-	{Name: "leader", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(leaderName(s)) }},
+	output.Text("leader", leaderName),
 	output.Text("machines", func(s *argonv1.StatusResponse) string {
 		return fmt.Sprintf("%d of %d running", s.GetMachinesRunning(), s.GetMachinesTotal())
 	}),
@@ -106,7 +106,7 @@ var statusFields = []output.Column[*argonv1.StatusResponse]{
 	{Name: "disks", Value: disk.StatusCell},
 	{Name: "stores", Value: store.StatusCell},
 	{Name: "catalog", Value: statusCatalog},
-	{Name: "version", Value: func(s *argonv1.StatusResponse) output.Cell { return output.Plain(s.GetVersion()) }},
+	output.Text("version", (*argonv1.StatusResponse).GetVersion),
 }
 
 // statusBackups names the first workloads that no backup policy covers.

@@ -92,8 +92,8 @@ type upgradeStep struct {
 }
 
 var upgradeColumns = []output.Column[upgradeStep]{
-	{Name: "server", Value: func(s upgradeStep) output.Cell { return output.Plain(s.Server) }},
-	{Name: "version", Value: func(s upgradeStep) output.Cell { return output.Plain(s.Version) }},
+	output.Text("server", func(s upgradeStep) string { return s.Server }),
+	output.Text("version", func(s upgradeStep) string { return s.Version }),
 	{Name: "order", Value: func(s upgradeStep) output.Cell {
 		if s.Leads {
 			return output.Plain("last (leader)")

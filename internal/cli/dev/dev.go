@@ -163,11 +163,11 @@ func printDevServers(sess *session.Session, c *devcluster.Cluster) error {
 }
 
 var devColumns = []output.Column[*devcluster.Server]{
-	{Name: "name", Value: func(s *devcluster.Server) output.Cell { return output.Plain(s.Name) }},
+	output.Text("name", func(s *devcluster.Server) string { return s.Name }),
 	{Name: "processes", Value: devCondition},
 	{Name: "links", Value: devLinks},
-	{Name: "address", Value: func(s *devcluster.Server) output.Cell { return output.Plain(s.Address) }},
-	{Name: "directory", Value: func(s *devcluster.Server) output.Cell { return output.Plain(s.Dir) }},
+	output.Text("address", func(s *devcluster.Server) string { return s.Address }),
+	output.Text("directory", func(s *devcluster.Server) string { return s.Dir }),
 }
 
 func devLinks(s *devcluster.Server) output.Cell {

@@ -24,19 +24,19 @@ var columns = []output.Column[pool]{
 	{Name: "devices", Value: func(v pool) output.Cell { return output.Number(v.GetStatus().GetTotal()) }},
 	{Name: "free", Value: func(v pool) output.Cell { return output.Number(v.GetStatus().GetFree()) }},
 	{Name: "projects", Value: func(v pool) output.Cell { return joined(v.GetSpec().GetProjects()) }},
-	{Name: "description", Value: func(v pool) output.Cell { return output.Plain(v.GetSpec().GetDescription()) }},
+	output.Text("description", func(v pool) string { return v.GetSpec().GetDescription() }),
 }
 
 var deviceColumns = []output.Column[device]{
-	{Name: "server", Value: func(v device) output.Cell { return output.Plain(v.GetServer()) }},
-	{Name: "bus", Value: func(v device) output.Cell { return output.Plain(record.FormatEnum(v.GetDevice().GetBus())) }},
-	{Name: "address", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetAddress()) }},
+	output.Text("server", device.GetServer),
+	output.Text("bus", func(v device) string { return record.FormatEnum(v.GetDevice().GetBus()) }),
+	output.Text("address", func(v device) string { return v.GetDevice().GetAddress() }),
 	output.Text("id", func(v device) string { return v.GetDevice().GetId() }),
-	{Name: "description", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDescription()) }},
-	{Name: "driver", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetDriver()) }},
-	{Name: "group", Value: func(v device) output.Cell { return output.Plain(v.GetDevice().GetIommuGroup()) }},
+	output.Text("description", func(v device) string { return v.GetDevice().GetDescription() }),
+	output.Text("driver", func(v device) string { return v.GetDevice().GetDriver() }),
+	output.Text("group", func(v device) string { return v.GetDevice().GetIommuGroup() }),
 	{Name: "pools", Value: func(v device) output.Cell { return joined(v.GetPools()) }},
-	{Name: "state", Value: func(v device) output.Cell { return output.Plain(state(v)) }},
+	output.Text("state", state),
 }
 
 func state(d device) string {

@@ -231,8 +231,8 @@ func replaceCommand(sess *session.Session) *cobra.Command {
 }
 
 var Columns = []output.Column[*argonv1.DiskView]{
-	{Name: "server", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetServer()) }},
-	{Name: "disk", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(record.DiskName(v.GetDisk())) }},
+	output.Text("server", (*argonv1.DiskView).GetServer),
+	output.Text("disk", func(v *argonv1.DiskView) string { return record.DiskName(v.GetDisk()) }),
 	{Name: "state", Value: diskState},
 	{Name: "class", Value: func(v *argonv1.DiskView) output.Cell {
 		if v.GetStore() != "" {
@@ -279,17 +279,17 @@ var diskDetails = []output.Column[*argonv1.DiskView]{
 		return output.Cell{Text: v.GetDisk().GetProblem(), Color: output.Red}
 	}},
 	output.Text("waiting for", (*argonv1.DiskView).GetWaitingFor),
-	{Name: "path", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetPath()) }},
-	{Name: "hardware", Value: func(v *argonv1.DiskView) output.Cell { return output.Plain(v.GetDisk().GetHardware()) }},
+	output.Text("path", func(v *argonv1.DiskView) string { return v.GetDisk().GetPath() }),
+	output.Text("hardware", func(v *argonv1.DiskView) string { return v.GetDisk().GetHardware() }),
 	output.Text("utilization", func(v *argonv1.DiskView) string {
 		return fmt.Sprintf("%d%%", v.GetUsage().GetBusyPercent())
 	}),
 	{Name: "lost on failure", Value: func(v *argonv1.DiskView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetVolumesLostOnFailure(), ", "), Color: output.Red}
 	}},
-	{Name: "left with one replica", Value: func(v *argonv1.DiskView) output.Cell {
-		return output.Plain(strings.Join(v.GetVolumesLeftWithOneReplica(), ", "))
-	}},
+	output.Text("left with one replica", func(v *argonv1.DiskView) string {
+		return strings.Join(v.GetVolumesLeftWithOneReplica(), ", ")
+	}),
 }
 
 // StatusCell summarizes the worst-case impact of a single disk failure.

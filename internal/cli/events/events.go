@@ -147,14 +147,14 @@ func printEventLine(sess *session.Session, e *argonv1.Event) error {
 }
 
 var Columns = []output.Column[*argonv1.Event]{
-	{Name: "time", Value: func(e *argonv1.Event) output.Cell { return output.Plain(output.Time(e.GetTime())) }},
+	output.Text("time", func(e *argonv1.Event) string { return output.Time(e.GetTime()) }),
 	{Name: "severity", Value: eventSeverity},
-	{Name: "kind", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetKind()) }},
-	{Name: "name", Value: func(e *argonv1.Event) output.Cell {
-		return output.Plain(record.Qualify(e.GetProject(), cmp.Or(e.GetSubjectName(), e.GetSubjectId())))
-	}},
-	{Name: "reason", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetReason()) }},
-	{Name: "message", Value: func(e *argonv1.Event) output.Cell { return output.Plain(e.GetMessage()) }},
+	output.Text("kind", (*argonv1.Event).GetKind),
+	output.Text("name", func(e *argonv1.Event) string {
+		return record.Qualify(e.GetProject(), cmp.Or(e.GetSubjectName(), e.GetSubjectId()))
+	}),
+	output.Text("reason", (*argonv1.Event).GetReason),
+	output.Text("message", (*argonv1.Event).GetMessage),
 }
 
 func eventSeverity(e *argonv1.Event) output.Cell {

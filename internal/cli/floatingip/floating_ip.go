@@ -134,23 +134,23 @@ func removeCommand(ips commands) *cobra.Command {
 func columns(sess *session.Session) []output.Column[*argonv1.FloatingIP] {
 	return []output.Column[view]{
 		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
-		{Name: "address", Value: func(v view) output.Cell {
-			return output.Plain(strings.Join(v.GetSpec().GetIps(), ", "))
-		}},
-		{Name: "network", Value: func(v view) output.Cell { return output.Plain(v.GetSpec().GetNetworkId()) }},
-		{Name: "target", Value: func(v view) output.Cell { return output.Plain(targetText(v)) }},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServer()) }},
-		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetMeta().GetCreated()))
-		}},
-		{Name: "problem", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetProblem()) }},
+		output.Text("address", func(v view) string {
+			return strings.Join(v.GetSpec().GetIps(), ", ")
+		}),
+		output.Text("network", func(v view) string { return v.GetSpec().GetNetworkId() }),
+		output.Text("target", targetText),
+		output.Text("server", func(v view) string { return v.GetStatus().GetServer() }),
+		output.Text("age", func(v view) string {
+			return output.Age(sess.Now(), v.GetMeta().GetCreated())
+		}),
+		output.Text("problem", func(v view) string { return v.GetStatus().GetProblem() }),
 	}
 }
 
 func details(view) []output.Column[view] {
 	return []output.Column[view]{
 		output.Text("unavailable on", func(v view) string {
-			return cmp.Or(strings.Join(v.GetStatus().GetUnavailableServers(), ", "), "-")
+			return strings.Join(v.GetStatus().GetUnavailableServers(), ", ")
 		}),
 		output.Text("id", func(v view) string { return v.GetMeta().GetId() }),
 	}

@@ -210,12 +210,12 @@ func imageDetails(servers map[string]string) []output.Column[*argonv1.Image] {
 			}
 			return output.Plain(strings.Join(on, ", "))
 		}},
-		{Name: "architecture", Value: func(i image) output.Cell {
-			return output.Plain(cmp.Or(record.FormatArchitectures(i.GetStatus().GetArchitectures()), "unknown"))
-		}},
-		{Name: "machine", Value: func(i image) output.Cell { return output.Plain(formatHints(i.GetStatus().GetHints())) }},
-		{Name: "disk sha256", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSha256()) }},
-		{Name: "created", Value: func(i image) output.Cell { return output.Plain(output.Time(i.GetMeta().GetCreated())) }},
+		output.Text("architecture", func(i image) string {
+			return cmp.Or(record.FormatArchitectures(i.GetStatus().GetArchitectures()), "unknown")
+		}),
+		output.Text("machine", func(i image) string { return formatHints(i.GetStatus().GetHints()) }),
+		output.Text("disk sha256", func(i image) string { return i.GetStatus().GetSha256() }),
+		output.Text("created", func(i image) string { return output.Time(i.GetMeta().GetCreated()) }),
 		output.Text("id", func(i image) string { return i.GetMeta().GetId() }),
 	}
 }
@@ -243,7 +243,7 @@ func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 	return []output.Column[image]{
 		output.Text("name", func(i image) string { return i.GetMeta().GetName() }),
 		output.Text("size", func(i image) string { return output.Bytes(i.GetStatus().GetSizeBytes()) }),
-		{Name: "format", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSourceFormat()) }},
+		output.Text("format", func(i image) string { return i.GetStatus().GetSourceFormat() }),
 		{Name: "replicas", Value: func(i image) output.Cell {
 			ready := 0
 			for _, c := range i.GetStatus().GetCopies() {
@@ -253,12 +253,12 @@ func imageColumns(sess *session.Session) []output.Column[*argonv1.Image] {
 			}
 			return output.Number(ready)
 		}},
-		{Name: "sha256", Value: func(i image) output.Cell {
-			return output.Plain(i.GetStatus().GetSha256()[:min(len(i.GetStatus().GetSha256()), 12)])
-		}},
+		output.Text("sha256", func(i image) string {
+			return i.GetStatus().GetSha256()[:min(len(i.GetStatus().GetSha256()), 12)]
+		}),
 		output.Text("tags", func(i image) string { return strings.Join(i.GetStatus().GetTags(), ",") }),
-		{Name: "source", Value: func(i image) output.Cell { return output.Plain(i.GetStatus().GetSource()) }},
-		{Name: "age", Value: func(i image) output.Cell { return output.Plain(output.Age(sess.Now(), i.GetMeta().GetCreated())) }},
+		output.Text("source", func(i image) string { return i.GetStatus().GetSource() }),
+		output.Text("age", func(i image) string { return output.Age(sess.Now(), i.GetMeta().GetCreated()) }),
 	}
 }
 

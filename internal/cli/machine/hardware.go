@@ -156,8 +156,8 @@ func profileListCommand(sess *session.Session) *cobra.Command {
 }
 
 var profileColumns = []output.Column[hardware.Profile]{
-	{Name: "name", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.Name) }},
-	{Name: "description", Value: func(p hardware.Profile) output.Cell { return output.Plain(p.For) }},
+	output.Text("name", func(p hardware.Profile) string { return p.Name }),
+	output.Text("description", func(p hardware.Profile) string { return p.For }),
 }
 
 func profileShowCommand(sess *session.Session) *cobra.Command {
@@ -180,7 +180,7 @@ func profileShowCommand(sess *session.Session) *cobra.Command {
 }
 
 var lineColumns = []output.Column[hardware.Setting]{
-	{Name: "setting", Value: func(l hardware.Setting) output.Cell { return output.Plain(strings.ReplaceAll(l.Field(), "_", " ")) }},
-	{Name: "value", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Word()) }},
-	{Name: "reason", Value: func(l hardware.Setting) output.Cell { return output.Plain(l.Why) }},
+	output.Text("setting", func(l hardware.Setting) string { return strings.ReplaceAll(l.Field(), "_", " ") }),
+	output.Text("value", func(l hardware.Setting) string { return l.Word() }),
+	output.Text("reason", func(l hardware.Setting) string { return l.Why }),
 }

@@ -81,23 +81,23 @@ func Columns(sess *session.Session) []output.Column[*argonv1.Machine] {
 	type view = *argonv1.Machine
 	return []output.Column[view]{
 		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
-		{Name: "state", Value: func(v view) output.Cell { return workload.MachineState(v) }},
-		{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetServerName()) }},
+		{Name: "state", Value: workload.MachineState},
+		output.Text("server", func(v view) string { return v.GetStatus().GetServerName() }),
 		{Name: "cpus", Value: func(v view) output.Cell {
 			return activeValue(v, (*argonv1.Hardware).GetCpus, v.GetSpec().GetCpus(), formatNumber)
 		}},
 		{Name: "memory", Value: func(v view) output.Cell {
 			return activeValue(v, (*argonv1.Hardware).GetMemoryBytes, v.GetSpec().GetMemoryBytes(), output.Bytes)
 		}},
-		{Name: "ports", Value: func(v view) output.Cell {
-			return output.Plain(workload.FormatPorts(v.GetSpec().GetPorts()))
-		}},
-		{Name: "addresses", Value: func(v view) output.Cell {
-			return output.Plain(strings.Join(workload.Addresses(v), ","))
-		}},
-		{Name: "since", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetStatus().GetSince()))
-		}},
+		output.Text("ports", func(v view) string {
+			return workload.FormatPorts(v.GetSpec().GetPorts())
+		}),
+		output.Text("addresses", func(v view) string {
+			return strings.Join(workload.Addresses(v), ",")
+		}),
+		output.Text("since", func(v view) string {
+			return output.Age(sess.Now(), v.GetStatus().GetSince())
+		}),
 		{Name: "reason", Value: func(v view) output.Cell {
 			if gap := v.GetStatus().GetProtection().GetReason(); gap != "" && v.GetStatus().GetReason() == "" {
 				return output.Cell{Text: "not protected: " + gap, Color: output.Yellow}
@@ -121,9 +121,9 @@ func formatNumber(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 
 // Details holds the extra columns that are shown for a single machine.
 var Details = []output.Column[*argonv1.Machine]{
-	{Name: "desired", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetStatus().GetDesired()))
-	}},
+	output.Text("desired", func(v *argonv1.Machine) string {
+		return record.FormatEnum(v.GetStatus().GetDesired())
+	}),
 	{Name: "cpu usage", Value: func(v *argonv1.Machine) output.Cell {
 		if v.Status.CpuPercent == nil {
 			return output.Plain("")
@@ -142,16 +142,16 @@ var Details = []output.Column[*argonv1.Machine]{
 	{Name: "closed ports", Value: func(v *argonv1.Machine) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetStatus().GetClosedPorts(), "; "), Color: output.Yellow}
 	}},
-	{Name: "labels", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(output.Labels(v.GetMeta().GetLabels()))
-	}},
+	output.Text("labels", func(v *argonv1.Machine) string {
+		return output.Labels(v.GetMeta().GetLabels())
+	}),
 	{Name: "deletion protection", Value: func(v *argonv1.Machine) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
-	{Name: "shares", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(workload.FormatShares(v.GetSpec().GetShares()))
-	}},
-	{Name: "volumes", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(strings.Join(v.GetStatus().GetVolumeNames(), ", "))
-	}},
+	output.Text("shares", func(v *argonv1.Machine) string {
+		return workload.FormatShares(v.GetSpec().GetShares())
+	}),
+	output.Text("volumes", func(v *argonv1.Machine) string {
+		return strings.Join(v.GetStatus().GetVolumeNames(), ", ")
+	}),
 	output.Text("system container", func(v *argonv1.Machine) string {
 		switch c := v.GetSpec().GetContainer(); {
 		case !c.GetSystem():
@@ -161,52 +161,50 @@ var Details = []output.Column[*argonv1.Machine]{
 		}
 		return "yes"
 	}),
-	{Name: "acceleration", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetStatus().GetAcceleration()))
-	}},
-	{Name: "architecture", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(record.FormatEnum(cmp.Or(v.GetSpec().GetModel().GetArchitecture(), record.X86)))
-	}},
+	output.Text("acceleration", func(v *argonv1.Machine) string {
+		return record.FormatEnum(v.GetStatus().GetAcceleration())
+	}),
+	output.Text("architecture", func(v *argonv1.Machine) string {
+		return record.FormatEnum(cmp.Or(v.GetSpec().GetModel().GetArchitecture(), record.X86))
+	}),
 	vmColumn("hypervisor", formatHypervisor),
 	vmColumn("firmware", formatFirmware),
 	vmColumn("hardware", func(s *argonv1.MachineSpec) string { return formatModel(s.GetModel()) }),
-	{Name: "machine version", Value: func(m *argonv1.Machine) output.Cell {
-		return output.Plain(cmp.Or(m.GetSpec().GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType())))
-	}},
+	output.Text("machine version", func(m *argonv1.Machine) string {
+		return cmp.Or(m.GetSpec().GetMachineVersion(), record.MachineVersion(m.GetStatus().GetMachineType()))
+	}),
 	{Name: "system UUID", Value: func(v *argonv1.Machine) output.Cell {
 		if !hardware.IsQEMUPC(v.GetSpec().GetModel()) || record.IsSystemContainer(v.GetSpec()) {
 			return output.Plain("")
 		}
 		return output.Plain(v.GetStatus().GetSystemUuid())
 	}},
-	{Name: "networks", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatNetworks(v))
-	}},
-	{Name: "cloud-init", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatCloudInit(v.GetStatus().GetCloudInit()))
-	}},
-	{Name: "hostname", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(v.GetStatus().GetGuest().GetHostname())
-	}},
-	{Name: "os", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(v.GetStatus().GetGuest().GetOs())
-	}},
-	{Name: "limits", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(formatLimits(v.GetSpec().GetLimits()))
-	}},
-	{Name: "limits not applied", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(v.GetStatus().GetLimitsDetail())
-	}},
-	{Name: "cpuset", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(v.GetSpec().GetCpuset()) }},
+	output.Text("networks", formatNetworks),
+	output.Text("cloud-init", func(v *argonv1.Machine) string {
+		return formatCloudInit(v.GetStatus().GetCloudInit())
+	}),
+	output.Text("hostname", func(v *argonv1.Machine) string {
+		return v.GetStatus().GetGuest().GetHostname()
+	}),
+	output.Text("os", func(v *argonv1.Machine) string {
+		return v.GetStatus().GetGuest().GetOs()
+	}),
+	output.Text("limits", func(v *argonv1.Machine) string {
+		return formatLimits(v.GetSpec().GetLimits())
+	}),
+	output.Text("limits not applied", func(v *argonv1.Machine) string {
+		return v.GetStatus().GetLimitsDetail()
+	}),
+	output.Text("cpuset", func(v *argonv1.Machine) string { return v.GetSpec().GetCpuset() }),
 	{Name: "huge pages", Value: hugePagesCell},
 	{Name: "host devices", Value: hostDevicesCell},
-	{Name: "server labels", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(output.Labels(v.GetSpec().GetServerLabels()))
-	}},
+	output.Text("server labels", func(v *argonv1.Machine) string {
+		return output.Labels(v.GetSpec().GetServerLabels())
+	}),
 	{Name: "start order", Value: startOrderCell},
-	{Name: "on failure", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(record.FormatEnum(v.GetSpec().GetOnFailure()))
-	}},
+	output.Text("on failure", func(v *argonv1.Machine) string {
+		return record.FormatEnum(v.GetSpec().GetOnFailure())
+	}),
 	{Name: "protection", Value: protectionCell},
 	{Name: "checkpoints", Value: func(m *argonv1.Machine) output.Cell {
 		every := m.GetSpec().GetCheckpointInterval().AsDuration()
@@ -215,17 +213,17 @@ var Details = []output.Column[*argonv1.Machine]{
 		}
 		return output.Plain(fmt.Sprintf("every %s, %d kept", output.Duration(every), m.GetSpec().GetCheckpointsKept()))
 	}},
-	{Name: "migration", Value: func(v *argonv1.Machine) output.Cell { return output.Plain(lastMigration(v)) }},
+	output.Text("migration", lastMigration),
 	{Name: "starts", Value: func(v *argonv1.Machine) output.Cell { return output.Number(v.GetStatus().GetStarts()) }},
-	{Name: "changed", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(workload.FormatChange(v.GetMeta().GetLastChange()))
-	}},
+	output.Text("changed", func(v *argonv1.Machine) string {
+		return workload.FormatChange(v.GetMeta().GetLastChange())
+	}),
 	output.Text("revision", func(v *argonv1.Machine) string {
 		return strconv.FormatInt(v.GetMeta().GetRevision(), 10)
 	}),
-	{Name: "created", Value: func(v *argonv1.Machine) output.Cell {
-		return output.Plain(output.Time(v.GetMeta().GetCreated()))
-	}},
+	output.Text("created", func(v *argonv1.Machine) string {
+		return output.Time(v.GetMeta().GetCreated())
+	}),
 	output.Text("id", func(v *argonv1.Machine) string { return v.GetMeta().GetId() }),
 }
 

@@ -85,10 +85,10 @@ func printMigrationTargets(ctx context.Context, sess *session.Session, c *client
 	}
 	type target = *argonv1.MigrationTarget
 	return output.PrintList(sess.Out, f, res.GetTargets(), []output.Column[target]{
-		{Name: "server", Value: func(t target) output.Cell { return output.Plain(t.GetServer()) }},
-		{Name: "zone", Value: func(t target) output.Cell { return output.Plain(t.GetZone()) }},
+		output.Text("server", target.GetServer),
+		output.Text("zone", target.GetZone),
 		{Name: "fits", Value: targetFit},
-		{Name: "reason", Value: func(t target) output.Cell { return output.Plain(t.GetObstacle()) }},
+		output.Text("reason", target.GetObstacle),
 	})
 }
 

@@ -88,13 +88,13 @@ func networkListCommand(sess *session.Session) *cobra.Command {
 		}
 		list := res.GetSpec().GetNetworks()
 		return output.PrintList(sess.Out, *f, list, []output.Column[*argonv1.NetworkInterface]{
-			{Name: "network", Value: func(n *argonv1.NetworkInterface) output.Cell {
-				return output.Plain(cmp.Or(n.GetNetworkId(), "user"))
-			}},
+			output.Text("network", func(n *argonv1.NetworkInterface) string {
+				return cmp.Or(n.GetNetworkId(), "user")
+			}),
 			output.Text("addresses", func(n *argonv1.NetworkInterface) string {
 				return strings.Join(n.GetAddresses(), ", ")
 			}),
-			{Name: "mac", Value: func(n *argonv1.NetworkInterface) output.Cell { return output.Plain(n.GetMac()) }},
+			output.Text("mac", (*argonv1.NetworkInterface).GetMac),
 			output.Text("options", networkcmd.FormatNICOptions),
 		})
 	})

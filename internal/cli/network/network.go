@@ -132,12 +132,12 @@ firewall rule uses it.`,
 func networkColumns(sess *session.Session) []output.Column[*argonv1.Network] {
 	return []output.Column[view]{
 		output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
-		{Name: "subnet", Value: func(v view) output.Cell { return output.Plain(subnetText(v.GetSpec())) }},
-		{Name: "egress", Value: func(v view) output.Cell { return output.Plain(egressText(v.GetSpec())) }},
+		output.Text("subnet", func(v view) string { return subnetText(v.GetSpec()) }),
+		output.Text("egress", func(v view) string { return egressText(v.GetSpec()) }),
 		{Name: "interfaces", Value: func(v view) output.Cell { return output.Number(int(v.GetStatus().GetInterfaces())) }},
-		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetMeta().GetCreated()))
-		}},
+		output.Text("age", func(v view) string {
+			return output.Age(sess.Now(), v.GetMeta().GetCreated())
+		}),
 	}
 }
 
@@ -193,8 +193,8 @@ func details(n view) (fields []output.Column[view]) {
 	}
 	add("between servers", encryptionText(n.GetSpec()))
 	add("bgp peer", peerText(n.GetSpec().GetBridged().GetBgpPeer()))
-	add("unavailable on", cmp.Or(strings.Join(n.GetStatus().GetUnavailableServers(), ", "), "-"))
-	add("problems", cmp.Or(strings.Join(n.GetStatus().GetProblems(), "; "), "-"))
+	add("unavailable on", strings.Join(n.GetStatus().GetUnavailableServers(), ", "))
+	add("problems", strings.Join(n.GetStatus().GetProblems(), "; "))
 	add("id", n.GetMeta().GetId())
 	for _, warning := range n.GetStatus().GetWarnings() {
 		if overlay != nil && !overlay.GetEncrypted() {

@@ -91,12 +91,12 @@ func removeCommand(notifiers commands) *cobra.Command {
 func columns(sess *session.Session) []output.Column[view] {
 	return []output.Column[view]{
 		output.Text("name", func(n view) string { return n.GetMeta().GetName() }),
-		{Name: "destination", Value: func(n view) output.Cell {
-			return output.Plain(cmp.Or(n.GetStatus().GetWebhook(), strings.Join(n.GetSpec().GetTo(), ", ")))
-		}},
+		output.Text("destination", func(n view) string {
+			return cmp.Or(n.GetStatus().GetWebhook(), strings.Join(n.GetSpec().GetTo(), ", "))
+		}),
 		{Name: "incidents", Value: func(n view) output.Cell { return output.Number(len(n.GetStatus().GetOpenIncidents())) }},
-		{Name: "last sent", Value: func(n view) output.Cell { return output.Plain(output.Age(sess.Now(), n.GetStatus().GetLastSent())) }},
-		{Name: "problem", Value: func(n view) output.Cell { return output.Plain(n.GetStatus().GetProblem()) }},
+		output.Text("last sent", func(n view) string { return output.Age(sess.Now(), n.GetStatus().GetLastSent()) }),
+		output.Text("problem", func(n view) string { return n.GetStatus().GetProblem() }),
 	}
 }
 

@@ -29,7 +29,7 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 var columns = []output.Column[*argonv1.Registry]{
 	output.Text("registry", func(r *argonv1.Registry) string { return r.GetMeta().GetName() }),
-	{Name: "username", Value: func(r *argonv1.Registry) output.Cell { return output.Plain(r.GetSpec().GetUsername()) }},
+	output.Text("username", func(r *argonv1.Registry) string { return r.GetSpec().GetUsername() }),
 	{Name: "tls", Value: func(r *argonv1.Registry) output.Cell {
 		switch {
 		case r.GetSpec().GetPlainHttp():

@@ -123,8 +123,8 @@ addresses of all others.`,
 			return err
 		}
 		return output.PrintList(sess.Out, *f, res.GetDiscovered(), []output.Column[*argonv1.ServerEndpoint]{
-			output.Text("name", func(w *argonv1.ServerEndpoint) string { return w.GetName() }),
-			{Name: "address", Value: func(w *argonv1.ServerEndpoint) output.Cell { return output.Plain(w.GetAddress()) }},
+			output.Text("name", (*argonv1.ServerEndpoint).GetName),
+			output.Text("address", (*argonv1.ServerEndpoint).GetAddress),
 		})
 	})
 	return cmd

@@ -143,9 +143,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 			}
 			return output.Cell{Text: "alive", Color: output.Green}
 		}},
-		{Name: "address", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetAddress()) }},
-		{Name: "zone", Value: func(v view) output.Cell { return output.Plain(v.GetServer().GetZone()) }},
-		{Name: "role", Value: func(v view) output.Cell { return output.Plain(serverRole(v)) }},
+		output.Text("address", func(v view) string { return v.GetServer().GetAddress() }),
+		output.Text("zone", func(v view) string { return v.GetServer().GetZone() }),
+		output.Text("role", serverRole),
 		{Name: "machines", Value: func(v view) output.Cell { return output.Number(v.GetMachines()) }},
 		{Name: "instances", Value: func(v view) output.Cell { return output.Number(v.GetInstances()) }},
 		{Name: "replicas", Value: func(v view) output.Cell { return output.Number(v.GetReplicas()) }},
@@ -158,9 +158,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.ServerView] {
 		{Name: "disk", Value: func(v view) output.Cell {
 			return output.Usage(v.GetServer().GetUsed().GetDiskBytes(), v.GetServer().GetCapacity().GetDiskBytes())
 		}},
-		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetServer().GetMeta().GetCreated()))
-		}},
+		output.Text("age", func(v view) string {
+			return output.Age(sess.Now(), v.GetServer().GetMeta().GetCreated())
+		}),
 	}
 }
 
@@ -170,7 +170,7 @@ var Details = []output.Column[*argonv1.ServerView]{
 		return output.Cell{Text: badDisk(v.GetServer()), Color: output.Red}
 	}},
 	{Name: "standbys", Value: func(v *argonv1.ServerView) output.Cell { return output.Number(v.GetStandbys()) }},
-	{Name: "volumes", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(volumesOn(v.GetUsage())) }},
+	output.Text("volumes", func(v *argonv1.ServerView) string { return volumesOn(v.GetUsage()) }),
 	{Name: "images", Value: func(v *argonv1.ServerView) output.Cell {
 		if v.GetUsage() == nil {
 			return output.Plain("")
@@ -186,10 +186,10 @@ var Details = []output.Column[*argonv1.ServerView]{
 		}
 		return output.Plain(record.FormatEnum(v.GetServer().GetAcceleration()))
 	}},
-	{Name: "architecture", Value: func(v *argonv1.ServerView) output.Cell {
-		return output.Plain(record.FormatEnum(record.ServerArchitecture(v.GetServer())))
-	}},
-	{Name: "online cpus", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetInventory().GetCpuset()) }},
+	output.Text("architecture", func(v *argonv1.ServerView) string {
+		return record.FormatEnum(record.ServerArchitecture(v.GetServer()))
+	}),
+	output.Text("online cpus", func(v *argonv1.ServerView) string { return v.GetServer().GetInventory().GetCpuset() }),
 	{Name: "huge pages", Value: func(v *argonv1.ServerView) output.Cell {
 		var pools []string
 		for _, p := range v.GetServer().GetInventory().GetHugePages() {
@@ -197,27 +197,27 @@ var Details = []output.Column[*argonv1.ServerView]{
 		}
 		return output.Plain(strings.Join(pools, ", "))
 	}},
-	{Name: "hypervisors", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(formatHypervisors(v.GetServer())) }},
-	{Name: "allowed roles", Value: func(v *argonv1.ServerView) output.Cell {
-		return output.Plain(record.RoleList(record.Roles(v.GetServer())))
-	}},
-	{Name: "still draining", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(strings.Join(v.GetDraining(), "; ")) }},
+	output.Text("hypervisors", func(v *argonv1.ServerView) string { return formatHypervisors(v.GetServer()) }),
+	output.Text("allowed roles", func(v *argonv1.ServerView) string {
+		return record.RoleList(record.Roles(v.GetServer()))
+	}),
+	output.Text("still draining", func(v *argonv1.ServerView) string { return strings.Join(v.GetDraining(), "; ") }),
 	{Name: "shutdown risks", Value: func(v *argonv1.ServerView) output.Cell {
 		return output.Cell{Text: strings.Join(v.GetShutdownRisks(), "; "), Color: output.Yellow}
 	}},
-	{Name: "containment", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetContainment()) }},
-	{Name: "confinement", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetConfinement()) }},
+	output.Text("containment", func(v *argonv1.ServerView) string { return v.GetServer().GetContainment() }),
+	output.Text("confinement", func(v *argonv1.ServerView) string { return v.GetServer().GetConfinement() }),
 	{Name: "guest network", Value: func(v *argonv1.ServerView) output.Cell {
 		if why := v.GetServer().GetNoOutboundReason(); why != "" {
 			return output.Cell{Text: "published ports only, no outbound access: " + why, Color: output.Yellow}
 		}
 		return output.Plain("outbound access, except to the host's loopback")
 	}},
-	{Name: "version", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetVersion()) }},
-	{Name: "labels", Value: func(v *argonv1.ServerView) output.Cell {
-		return output.Plain(output.Labels(v.GetServer().GetMeta().GetLabels()))
-	}},
-	{Name: "data address", Value: func(v *argonv1.ServerView) output.Cell { return output.Plain(v.GetServer().GetDataAddress()) }},
+	output.Text("version", func(v *argonv1.ServerView) string { return v.GetServer().GetVersion() }),
+	output.Text("labels", func(v *argonv1.ServerView) string {
+		return output.Labels(v.GetServer().GetMeta().GetLabels())
+	}),
+	output.Text("data address", func(v *argonv1.ServerView) string { return v.GetServer().GetDataAddress() }),
 	{Name: "ports", Value: func(v *argonv1.ServerView) output.Cell {
 		s := v.GetServer()
 		return output.Plain(fmt.Sprintf("api %d, data %d, etcd peers %d, etcd clients %d",

@@ -14,21 +14,17 @@ import (
 
 type column = output.Column[*argonv1.Share]
 
-func text(name string, value func(*argonv1.Share) string) column {
-	return column{Name: name, Value: func(v *argonv1.Share) output.Cell { return output.Plain(value(v)) }}
-}
-
 var columns = []column{
-	text("name", func(v *argonv1.Share) string { return v.GetMeta().GetName() }),
+	output.Text("name", func(v *argonv1.Share) string { return v.GetMeta().GetName() }),
 	{Name: "state", Value: func(v *argonv1.Share) output.Cell {
 		if v.GetStatus().GetFileServer() == nil {
 			return output.Plain("pending")
 		}
 		return app.InstanceSummary(v.GetStatus().GetFileServer())
 	}},
-	text("server", func(v *argonv1.Share) string { return v.GetStatus().GetFileServer().GetStatus().GetServerName() }),
-	text("address", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetAddresses(), ",") }),
-	text("size", func(v *argonv1.Share) string { return output.Bytes(v.GetSpec().GetSizeBytes()) }),
+	output.Text("server", func(v *argonv1.Share) string { return v.GetStatus().GetFileServer().GetStatus().GetServerName() }),
+	output.Text("address", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetAddresses(), ",") }),
+	output.Text("size", func(v *argonv1.Share) string { return output.Bytes(v.GetSpec().GetSizeBytes()) }),
 	{Name: "used", Value: func(v *argonv1.Share) output.Cell {
 		if v.GetStatus().GetUsage() == nil {
 			return output.Plain("")
@@ -40,27 +36,27 @@ var columns = []column{
 	}},
 }
 
-var usersColumn = text("used by", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetUsers(), ", ") })
+var usersColumn = output.Text("used by", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetUsers(), ", ") })
 
-var snapshotsColumn = text("snapshots", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetSnapshots(), ", ") })
+var snapshotsColumn = output.Text("snapshots", func(v *argonv1.Share) string { return strings.Join(v.GetStatus().GetSnapshots(), ", ") })
 
 // details are the additional fields of "argon share show".
 var details = []column{
-	text("network", func(v *argonv1.Share) string { return v.GetStatus().GetNetwork() }),
-	text("store", func(v *argonv1.Share) string { return v.GetSpec().GetStore() }),
-	text("subvolume", func(v *argonv1.Share) string { return v.GetStatus().GetSubvolume().GetPath() }),
-	text("volume", func(v *argonv1.Share) string { return v.GetStatus().GetVolume() }),
+	output.Text("network", func(v *argonv1.Share) string { return v.GetStatus().GetNetwork() }),
+	output.Text("store", func(v *argonv1.Share) string { return v.GetSpec().GetStore() }),
+	output.Text("subvolume", func(v *argonv1.Share) string { return v.GetStatus().GetSubvolume().GetPath() }),
+	output.Text("volume", func(v *argonv1.Share) string { return v.GetStatus().GetVolume() }),
 	{Name: "replicas", Value: func(v *argonv1.Share) output.Cell {
 		if v.GetStatus().GetSubvolume() != nil {
 			return output.Plain("")
 		}
 		return output.Number(v.GetSpec().GetReplicas())
 	}},
-	text("memory", func(v *argonv1.Share) string { return output.Bytes(v.GetSpec().GetMemoryBytes()) }),
-	text("root squash", func(v *argonv1.Share) string { return strconv.FormatBool(v.GetSpec().GetExport().GetRootSquash()) }),
-	text("read-only", func(v *argonv1.Share) string { return strconv.FormatBool(v.GetSpec().GetExport().GetReadOnly()) }),
+	output.Text("memory", func(v *argonv1.Share) string { return output.Bytes(v.GetSpec().GetMemoryBytes()) }),
+	output.Text("root squash", func(v *argonv1.Share) string { return strconv.FormatBool(v.GetSpec().GetExport().GetRootSquash()) }),
+	output.Text("read-only", func(v *argonv1.Share) string { return strconv.FormatBool(v.GetSpec().GetExport().GetReadOnly()) }),
 	usersColumn,
-	text("allowed", func(v *argonv1.Share) string {
+	output.Text("allowed", func(v *argonv1.Share) string {
 		var all []string
 		for _, g := range v.GetSpec().GetExport().GetAllow() {
 			if g.GetReadOnly() {
@@ -72,8 +68,8 @@ var details = []column{
 		return strings.Join(all, ", ")
 	}),
 	snapshotsColumn,
-	text("fstab", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetAddresses()) }),
-	text("fstab outside", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetFloatingIps()) }),
+	output.Text("fstab", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetAddresses()) }),
+	output.Text("fstab outside", func(v *argonv1.Share) string { return fstabEntry(v, v.GetStatus().GetFloatingIps()) }),
 }
 
 // fstabEntry returns the line that mounts a share from the first of the addresses, or "" if there

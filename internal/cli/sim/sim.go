@@ -135,9 +135,9 @@ func printTable(sess *session.Session, r *simResult) error {
 		part("memory allocated", r.Now.MemoryPercent, r.Then.MemoryPercent),
 		part("disk used", r.Now.DiskPercent, r.Then.DiskPercent),
 	}, []output.Column[comparisonRow]{
-		{Name: "metric", Value: func(l comparisonRow) output.Cell { return output.Plain(l.what) }},
-		{Name: "before", Value: func(l comparisonRow) output.Cell { return output.Plain(l.now) }},
-		{Name: "after", Value: func(l comparisonRow) output.Cell { return output.Plain(l.then) }},
+		output.Text("metric", func(l comparisonRow) string { return l.what }),
+		output.Text("before", func(l comparisonRow) string { return l.now }),
+		output.Text("after", func(l comparisonRow) string { return l.then }),
 	})
 	if err != nil {
 		return err
@@ -153,8 +153,8 @@ func printTable(sess *session.Session, r *simResult) error {
 	}
 	fmt.Fprintln(sess.Out)
 	err = output.WriteTable(output.NewSheet(sess.Out), issues[:min(maxIssues, len(issues))], []output.Column[simIssue]{
-		{Name: "unhealthy", Value: func(i simIssue) output.Cell { return output.Plain(i.Name) }},
-		{Name: "reason", Value: func(i simIssue) output.Cell { return output.Plain(i.Why) }},
+		output.Text("unhealthy", func(i simIssue) string { return i.Name }),
+		output.Text("reason", func(i simIssue) string { return i.Why }),
 	})
 	if more := len(issues) - maxIssues; err == nil && more > 0 {
 		fmt.Fprintf(sess.Out, "and %d more: see them with -o json\n", more)

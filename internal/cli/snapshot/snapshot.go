@@ -192,14 +192,14 @@ func listCommand(sess *session.Session) *cobra.Command {
 func Columns(sess *session.Session) []output.Column[*argonv1.SnapshotView] {
 	type view = *argonv1.SnapshotView
 	return []output.Column[view]{
-		{Name: "volume", Value: func(v view) output.Cell { return output.Plain(v.GetVolume()) }},
+		output.Text("volume", view.GetVolume),
 		output.Text("snapshot", func(v view) string { return v.GetSnapshot().GetName() }),
 		{Name: "state", Value: func(v view) output.Cell { return snapshotState(v.GetSnapshot()) }},
 		output.Text("size", func(v view) string { return output.Bytes(v.GetSnapshot().GetSizeBytes()) }),
-		{Name: "servers", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetServers(), ",")) }},
-		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetClones(), ",")) }},
-		{Name: "age", Value: func(v view) output.Cell { return output.Plain(output.Age(sess.Now(), v.GetSnapshot().GetCreated())) }},
-		{Name: "consistency", Value: func(v view) output.Cell { return output.Plain(record.FormatEnum(v.GetSnapshot().GetConsistency())) }},
+		output.Text("servers", func(v view) string { return strings.Join(v.GetServers(), ",") }),
+		output.Text("clones", func(v view) string { return strings.Join(v.GetClones(), ",") }),
+		output.Text("age", func(v view) string { return output.Age(sess.Now(), v.GetSnapshot().GetCreated()) }),
+		output.Text("consistency", func(v view) string { return record.FormatEnum(v.GetSnapshot().GetConsistency()) }),
 	}
 }
 
@@ -236,9 +236,9 @@ func showCommand(sess *session.Session) *cobra.Command {
 
 // snapshotDetails are the additional fields shown for a single snapshot.
 var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
-	{Name: "taken", Value: func(v *argonv1.SnapshotView) output.Cell {
-		return output.Plain(output.Time(v.GetSnapshot().GetCreated()))
-	}},
+	output.Text("taken", func(v *argonv1.SnapshotView) string {
+		return output.Time(v.GetSnapshot().GetCreated())
+	}),
 	{Name: "group", Value: func(v *argonv1.SnapshotView) output.Cell {
 		if v.GetSnapshot().GetGroup() == "" {
 			return output.Plain("")

@@ -15,19 +15,15 @@ import (
 
 type view = *argonv1.Store
 
-func textColumn(name string, value func(view) string) output.Column[view] {
-	return output.Column[view]{Name: name, Value: func(v view) output.Cell { return output.Plain(value(v)) }}
-}
-
 var columns = []output.Column[view]{
-	textColumn("name", func(v view) string { return v.GetMeta().GetName() }),
-	textColumn("type", func(v view) string {
+	output.Text("name", func(v view) string { return v.GetMeta().GetName() }),
+	output.Text("type", func(v view) string {
 		if v.GetSpec().GetExternal() != nil {
 			return "ceph (external)"
 		}
 		return "ceph"
 	}),
-	{Name: "state", Value: func(v view) output.Cell { return state(v) }},
+	{Name: "state", Value: state},
 	{Name: "used", Value: func(v view) output.Cell {
 		if s := v.GetStatus(); s.GetUsedBytes()+s.GetAvailableBytes() > 0 {
 			return output.Usage(s.GetUsedBytes(), s.GetUsedBytes()+s.GetAvailableBytes())
@@ -36,7 +32,7 @@ var columns = []output.Column[view]{
 	}},
 	{Name: "volumes", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetVolumes()) }},
 	{Name: "shares", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetShares()) }},
-	textColumn("default", func(v view) string {
+	output.Text("default", func(v view) string {
 		if v.GetStatus().GetIsDefault() {
 			return "yes"
 		}
@@ -45,24 +41,24 @@ var columns = []output.Column[view]{
 }
 
 var details = []output.Column[view]{
-	textColumn("detail", func(v view) string {
+	output.Text("detail", func(v view) string {
 		if status := v.GetStatus(); status.GetHealth() != 0 {
 			return status.GetDetail()
 		}
 		return nextStep(v)
 	}),
-	textColumn("replicas", func(v view) string {
+	output.Text("replicas", func(v view) string {
 		if v.GetStatus().GetFailureDomain() == "" {
 			return ""
 		}
 		return fmt.Sprintf("%d, one per %s", v.GetSpec().GetReplicas(), v.GetStatus().GetFailureDomain())
 	}),
-	textColumn("monitors", monitors),
-	textColumn("disks", disks),
-	textColumn("fsid", func(v view) string { return v.GetStatus().GetCeph().GetFsid() }),
-	textColumn("user", func(v view) string { return "client." + v.GetStatus().GetCeph().GetUser() }),
-	textColumn("pool", func(v view) string { return v.GetStatus().GetCeph().GetPool() }),
-	textColumn("file system", func(v view) string { return v.GetStatus().GetCeph().GetFileSystem() }),
+	output.Text("monitors", monitors),
+	output.Text("disks", disks),
+	output.Text("fsid", func(v view) string { return v.GetStatus().GetCeph().GetFsid() }),
+	output.Text("user", func(v view) string { return "client." + v.GetStatus().GetCeph().GetUser() }),
+	output.Text("pool", func(v view) string { return v.GetStatus().GetCeph().GetPool() }),
+	output.Text("file system", func(v view) string { return v.GetStatus().GetCeph().GetFileSystem() }),
 	{Name: "scrubbed", Value: func(v view) output.Cell {
 		s := v.GetStatus()
 		if n := s.GetInconsistentGroups(); n > 0 {

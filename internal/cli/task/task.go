@@ -101,27 +101,23 @@ func names(ctx context.Context, c *client.Client) ([]string, error) {
 
 type column = output.Column[*argonv1.Task]
 
-func text(name string, value func(*argonv1.Task) string) column {
-	return column{Name: name, Value: func(t *argonv1.Task) output.Cell { return output.Plain(value(t)) }}
-}
-
 func columns(sess *session.Session) []column {
 	return []column{
-		text("name", func(t *argonv1.Task) string { return t.GetMeta().GetName() }),
-		text("description", (*argonv1.Task).GetDescription),
+		output.Text("name", func(t *argonv1.Task) string { return t.GetMeta().GetName() }),
+		output.Text("description", (*argonv1.Task).GetDescription),
 		{Name: "state", Value: state},
-		text("started by", (*argonv1.Task).GetStartedBy),
-		text("age", func(t *argonv1.Task) string { return output.Age(sess.Now(), t.GetMeta().GetCreated()) }),
-		text("detail", func(t *argonv1.Task) string { return cmp.Or(t.GetResult(), progress(t)) }),
+		output.Text("started by", (*argonv1.Task).GetStartedBy),
+		output.Text("age", func(t *argonv1.Task) string { return output.Age(sess.Now(), t.GetMeta().GetCreated()) }),
+		output.Text("detail", func(t *argonv1.Task) string { return cmp.Or(t.GetResult(), progress(t)) }),
 	}
 }
 
 func details() []column {
 	return []column{
-		text("project", project),
-		text("started", func(t *argonv1.Task) string { return output.Time(t.GetMeta().GetCreated()) }),
-		text("ended", func(t *argonv1.Task) string { return output.Time(t.GetEnded()) }),
-		text("canceled by", (*argonv1.Task).GetCanceledBy),
+		output.Text("project", project),
+		output.Text("started", func(t *argonv1.Task) string { return output.Time(t.GetMeta().GetCreated()) }),
+		output.Text("ended", func(t *argonv1.Task) string { return output.Time(t.GetEnded()) }),
+		output.Text("canceled by", (*argonv1.Task).GetCanceledBy),
 	}
 }
 

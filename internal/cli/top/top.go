@@ -63,9 +63,9 @@ out of those installed or configured.`,
 type view = *argonv1.UsageView
 
 var columns = []output.Column[view]{
-	{Name: "name", Value: func(v view) output.Cell { return output.Plain(record.Qualify(v.GetProject(), v.GetName())) }},
-	{Name: "kind", Value: func(v view) output.Cell { return output.Plain(v.GetKind()) }},
-	{Name: "server", Value: func(v view) output.Cell { return output.Plain(v.GetServer()) }},
+	output.Text("name", func(v view) string { return record.Qualify(v.GetProject(), v.GetName()) }),
+	output.Text("kind", view.GetKind),
+	output.Text("server", view.GetServer),
 	{Name: "cpu", Value: cpuCell},
 	{Name: "memory", Value: func(v view) output.Cell {
 		return output.Usage(uint64(v.GetSample().GetMemoryBytes()), v.GetMemoryBytes())
@@ -85,7 +85,5 @@ func cpuCell(v view) output.Cell {
 }
 
 func rateColumn(name string, rate func(*argonv1.Sample) float32) output.Column[view] {
-	return output.Column[view]{
-		Name: name, Value: func(v view) output.Cell { return output.Plain(output.Bytes(uint64(rate(v.GetSample())))) },
-	}
+	return output.Text(name, func(v view) string { return output.Bytes(uint64(rate(v.GetSample()))) })
 }

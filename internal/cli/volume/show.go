@@ -101,9 +101,9 @@ func replicaColumns(sess *session.Session, v *argonv1.Volume, byID map[string]st
 	}
 	return []output.Column[replica]{
 		{Name: "replica", Value: func(r replica) output.Cell { return output.Number(r.GetId()) }},
-		{Name: "server", Value: func(r replica) output.Cell {
-			return output.Plain(path.Join(cmp.Or(byID[r.GetServerId()], r.GetServerId()), r.GetDisk()))
-		}},
+		output.Text("server", func(r replica) string {
+			return path.Join(cmp.Or(byID[r.GetServerId()], r.GetServerId()), r.GetDisk())
+		}),
 		{Name: "state", Value: func(r replica) output.Cell {
 			c := output.Cell{Text: record.FormatEnum(r.GetState()), Color: output.Yellow}
 			if record.InSync(r) {
@@ -111,10 +111,10 @@ func replicaColumns(sess *session.Session, v *argonv1.Volume, byID map[string]st
 			}
 			return c
 		}},
-		{Name: "since", Value: func(r replica) output.Cell { return output.Plain(output.Age(sess.Now(), r.GetSince())) }},
+		output.Text("since", func(r replica) string { return output.Age(sess.Now(), r.GetSince()) }),
 		{Name: "used", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetUsedBytes()) }},
 		{Name: "snapshots", Value: func(r replica) output.Cell { return bytes(usage(r), usage(r).GetSnapshotBytes()) }},
-		{Name: "reason", Value: func(r replica) output.Cell { return output.Plain(r.GetReason()) }},
+		output.Text("reason", replica.GetReason),
 	}
 }
 
@@ -131,24 +131,24 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 			return output.Plain(driver.For(&catalogv1.Volume{Store: v.GetStatus().GetEngine()}).Description().Summary)
 		}},
 		output.Text("encryption", func(v view) string { return output.Required(v.GetSpec().GetStorage().GetEncrypted()) }),
-		{Name: "class", Value: func(v view) output.Cell { return output.Plain(v.GetSpec().GetStorage().GetClass()) }},
-		{Name: "only on", Value: func(v view) output.Cell {
-			return output.Plain(output.Labels(v.GetSpec().GetStorage().GetServerLabels()))
-		}},
+		output.Text("class", func(v view) string { return v.GetSpec().GetStorage().GetClass() }),
+		output.Text("only on", func(v view) string {
+			return output.Labels(v.GetSpec().GetStorage().GetServerLabels())
+		}),
 		{Name: "trusted", Value: trustCell},
-		{Name: "labels", Value: func(v view) output.Cell { return output.Plain(output.Labels(v.GetMeta().GetLabels())) }},
+		output.Text("labels", func(v view) string { return output.Labels(v.GetMeta().GetLabels()) }),
 		{Name: "primary", Value: func(v view) output.Cell {
 			id := v.GetStatus().GetAttachment().GetServerId()
 			return output.Plain(cmp.Or(servers[id], id))
 		}},
 		{Name: "epoch", Value: func(v view) output.Cell { return output.Number(v.GetStatus().GetEpoch()) }},
-		{Name: "condition", Value: func(v view) output.Cell {
-			return output.Plain(strings.TrimSpace(record.FormatEnum(v.GetStatus().GetPrimary().GetCondition()) + " " +
-				v.GetStatus().GetPrimary().GetDetail()))
-		}},
-		{Name: "used", Value: func(v view) output.Cell { return output.Plain(usedBytes(v)) }},
-		{Name: "base", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetBase()) }},
-		{Name: "clones", Value: func(v view) output.Cell { return output.Plain(strings.Join(v.GetStatus().GetClones(), ", ")) }},
+		output.Text("condition", func(v view) string {
+			return strings.TrimSpace(record.FormatEnum(v.GetStatus().GetPrimary().GetCondition()) + " " +
+				v.GetStatus().GetPrimary().GetDetail())
+		}),
+		output.Text("used", usedBytes),
+		output.Text("base", func(v view) string { return v.GetStatus().GetBase() }),
+		output.Text("clones", func(v view) string { return strings.Join(v.GetStatus().GetClones(), ", ") }),
 		{Name: "scrub", Value: func(v view) output.Cell {
 			if isExternal(v) {
 				return output.Plain("by Ceph: see `argon store show " + v.GetStatus().GetStore() + "`")
@@ -156,7 +156,7 @@ func volumeDetails(sess *session.Session, servers map[string]string) []output.Co
 			return scrubState(sess, v.GetStatus().GetScrub())
 		}},
 		{Name: "deletion protection", Value: func(v view) output.Cell { return output.ProtectionCell(v.GetMeta()) }},
-		{Name: "advice", Value: func(v view) output.Cell { return output.Plain(v.GetStatus().GetAdvice()) }},
+		output.Text("advice", func(v view) string { return v.GetStatus().GetAdvice() }),
 		output.Text("id", func(v view) string { return v.GetMeta().GetId() }),
 	}
 }

@@ -129,9 +129,9 @@ func Columns(sess *session.Session) []output.Column[*argonv1.Volume] {
 			}
 			return output.Plain("maintenance")
 		}},
-		{Name: "age", Value: func(v view) output.Cell {
-			return output.Plain(output.Age(sess.Now(), v.GetMeta().GetCreated()))
-		}},
+		output.Text("age", func(v view) string {
+			return output.Age(sess.Now(), v.GetMeta().GetCreated())
+		}),
 	}
 }
 
