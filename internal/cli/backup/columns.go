@@ -40,13 +40,13 @@ var itemColumns = []output.Column[item]{
 // showBackup prints a backup and its items.
 func showBackup(sess *session.Session, f output.Format, v view) error {
 	b := v.GetBackup()
-	var d details[view]
-	d.add("consistency", join(": ", formatConsistency(b.GetConsistency()), b.GetConsistencyDetail()))
-	d.add("read", output.Bytes(b.GetReadBytes()))
-	d.add("uploaded", output.Bytes(b.GetUploadedBytes()))
-	d.add("locked until", output.Time(b.GetLockedUntil()))
-	d.add("cluster", fmt.Sprintf("%s (%s)", b.GetClusterName(), b.GetClusterId()))
-	d.add("comment", b.GetComment())
+	var d output.Fields[view]
+	d.Add("consistency", join(": ", formatConsistency(b.GetConsistency()), b.GetConsistencyDetail()))
+	d.Add("read", output.Bytes(b.GetReadBytes()))
+	d.Add("uploaded", output.Bytes(b.GetUploadedBytes()))
+	d.Add("locked until", output.Time(b.GetLockedUntil()))
+	d.Add("cluster", fmt.Sprintf("%s (%s)", b.GetClusterName(), b.GetClusterId()))
+	d.Add("comment", b.GetComment())
 	if err := output.ShowOne(sess.Out, f, v, backupColumns, d); err != nil {
 		return err
 	}
@@ -80,16 +80,6 @@ func formatConsistency(c argonv1.SnapshotConsistency) string {
 		return "crash-consistent"
 	}
 	return record.FormatEnum(c)
-}
-
-// details collects the extra fields that are shown for a single record.
-type details[T any] []output.Column[T]
-
-// add appends a field unless its text is empty.
-func (d *details[T]) add(name, text string) {
-	if text != "" {
-		*d = append(*d, output.Text(name, func(T) string { return text }))
-	}
 }
 
 // appendTable prints rows below a record's fields. JSON and YAML output already contains the rows.

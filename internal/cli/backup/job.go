@@ -158,22 +158,22 @@ func formatProgress(j job) string {
 	return join(", ", j.GetProgress().GetPhase(), amount, outlook)
 }
 
-func jobDetails(j job, serverNames map[string]string) (d details[job]) {
-	d.add("target", j.GetTarget())
-	d.add("policy", j.GetPolicy())
-	d.add("server", serverNames[j.GetServerId()])
+func jobDetails(j job, serverNames map[string]string) (d output.Fields[job]) {
+	d.Add("target", j.GetTarget())
+	d.Add("policy", j.GetPolicy())
+	d.Add("server", serverNames[j.GetServerId()])
 	if j.GetAttempt() > 1 {
-		d.add("attempt", fmt.Sprint(j.GetAttempt()))
+		d.Add("attempt", fmt.Sprint(j.GetAttempt()))
 	}
-	d.add("started by", j.GetStartedBy())
-	d.add("started", output.Time(j.GetStarted()))
-	d.add("ended", output.Time(j.GetEnded()))
-	d.add("consistency", join(": ", formatConsistency(j.GetConsistency()), j.GetConsistencyDetail()))
-	d.add("read", formatBytes(j.GetReadBytes(), ""))
-	d.add("uploaded", formatBytes(j.GetUploadedBytes(), ""))
-	d.add("comment", j.GetComment())
+	d.Add("started by", j.GetStartedBy())
+	d.Add("started", output.Time(j.GetStarted()))
+	d.Add("ended", output.Time(j.GetEnded()))
+	d.Add("consistency", join(": ", formatConsistency(j.GetConsistency()), j.GetConsistencyDetail()))
+	d.Add("read", formatBytes(j.GetReadBytes(), ""))
+	d.Add("uploaded", formatBytes(j.GetUploadedBytes(), ""))
+	d.Add("comment", j.GetComment())
 	for _, w := range j.GetWarnings() {
-		d.add("warning", w)
+		d.Add("warning", w)
 	}
 	return d
 }

@@ -191,16 +191,16 @@ var policyColumns = []output.Column[policy]{
 }
 
 func policyDetails(p policy) []output.Column[policy] {
-	var d details[policy]
+	var d output.Fields[policy]
 	spec := p.GetSpec()
-	d.add("time zone", cmp.Or(spec.GetTimeZone(), "UTC"))
-	d.add("selector", cmp.Or(output.Labels(spec.GetSelector()), "all"))
-	d.add("projects", cmp.Or(strings.Join(spec.GetProjects(), ", "), "all"))
+	d.Add("time zone", cmp.Or(spec.GetTimeZone(), "UTC"))
+	d.Add("selector", cmp.Or(output.Labels(spec.GetSelector()), "all"))
+	d.Add("projects", cmp.Or(strings.Join(spec.GetProjects(), ", "), "all"))
 	if spec.GetMemory() {
-		d.add("memory", "included")
+		d.Add("memory", "included")
 	}
-	d.add("bandwidth", formatBytes(spec.GetBytesPerSecond(), "/s"))
-	d.add("created", output.Time(p.GetMeta().GetCreated()))
+	d.Add("bandwidth", formatBytes(spec.GetBytesPerSecond(), "/s"))
+	d.Add("created", output.Time(p.GetMeta().GetCreated()))
 	return d
 }
 

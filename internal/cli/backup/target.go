@@ -21,8 +21,7 @@ import (
 )
 
 func targetCommand(sess *session.Session) *cobra.Command {
-	details := func(t target) []output.Column[target] { return targetDetails(t) }
-	k := crud.Commands[target]{Session: sess, Columns: targetColumns, Details: details}
+	k := crud.Commands[target]{Session: sess, Columns: targetColumns, Details: targetDetails}
 	return command.Group("target", "Manage the repositories that store backups",
 		"  argon backup target add nas /mnt/nas/argon --save-key nas.key\n  argon backup target ls",
 		targetAddCommand(k),
@@ -176,24 +175,25 @@ func formatProtection(t target) string {
 	return strings.Join(list, ", ")
 }
 
-func targetDetails(t target) (d details[target]) {
+func targetDetails(t target) []output.Column[target] {
+	var d output.Fields[target]
 	spec := t.GetSpec()
-	d.add("damaged backups", strings.Join(t.GetStatus().GetDamagedBackupIds(), ", "))
-	d.add("endpoint", spec.GetEndpoint())
-	d.add("region", spec.GetRegion())
+	d.Add("damaged backups", strings.Join(t.GetStatus().GetDamagedBackupIds(), ", "))
+	d.Add("endpoint", spec.GetEndpoint())
+	d.Add("region", spec.GetRegion())
 	if spec.GetCaPem() != "" {
-		d.add("tls", "custom CA")
+		d.Add("tls", "custom CA")
 	}
-	d.add("host key", spec.GetHostKey())
-	d.add("as of", spec.GetAsOf())
-	d.add("projects", strings.Join(spec.GetProjects(), ", "))
-	d.add("bandwidth", formatBytes(spec.GetBytesPerSecond(), "/s"))
+	d.Add("host key", spec.GetHostKey())
+	d.Add("as of", spec.GetAsOf())
+	d.Add("projects", strings.Join(spec.GetProjects(), ", "))
+	d.Add("bandwidth", formatBytes(spec.GetBytesPerSecond(), "/s"))
 	if spec.GetMaxJobs() > 0 {
-		d.add("max jobs", fmt.Sprint(spec.GetMaxJobs()))
+		d.Add("max jobs", fmt.Sprint(spec.GetMaxJobs()))
 	}
-	d.add("verify schedule", spec.GetVerifySchedule())
-	d.add("prune schedule", spec.GetPruneSchedule())
-	d.add("key fingerprint", t.GetStatus().GetKeyFingerprint())
-	d.add("created", output.Time(t.GetMeta().GetCreated()))
+	d.Add("verify schedule", spec.GetVerifySchedule())
+	d.Add("prune schedule", spec.GetPruneSchedule())
+	d.Add("key fingerprint", t.GetStatus().GetKeyFingerprint())
+	d.Add("created", output.Time(t.GetMeta().GetCreated()))
 	return d
 }

@@ -125,7 +125,7 @@ func caFields(waits []string) []output.Column[*argonv1.Cluster] {
 		}
 	}}}
 	for _, wait := range waits {
-		fields = append(fields, output.Column[cluster]{Name: "waiting for", Value: func(cluster) output.Cell { return output.Plain(wait) }})
+		fields = append(fields, output.Field[cluster]("waiting for", wait))
 	}
 	return fields
 }

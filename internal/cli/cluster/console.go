@@ -122,27 +122,21 @@ func consoleHost(c *argonv1.Cluster) string {
 }
 
 // consoleFields returns the output fields for the console settings that are in use.
-func consoleFields(c *argonv1.Cluster) (fields []output.Column[*argonv1.Cluster]) {
-	add := func(name, value string) {
-		if value != "" {
-			fields = append(fields, output.Column[*argonv1.Cluster]{
-				Name: name, Value: func(*argonv1.Cluster) output.Cell { return output.Plain(value) },
-			})
-		}
-	}
+func consoleFields(c *argonv1.Cluster) []output.Column[*argonv1.Cluster] {
+	var fields output.Fields[*argonv1.Cluster]
 	set, status := c.GetSettings(), c.GetConsole()
-	add("console name", set.GetConsoleName())
-	add("console ip", set.GetConsoleIp())
+	fields.Add("console name", set.GetConsoleName())
+	fields.Add("console ip", set.GetConsoleIp())
 	if end := status.GetCertificateExpires(); end != nil {
-		add("console cert", fmt.Sprintf("%s, issued by %s, expires %s",
+		fields.Add("console cert", fmt.Sprintf("%s, issued by %s, expires %s",
 			record.FormatEnum(status.GetCertificateSource()), status.GetCertificateIssuer(), output.Time(end)))
 	} else if consoleHost(c) != "" {
-		add("console cert", "issued by the cluster CA")
+		fields.Add("console cert", "issued by the cluster CA")
 	}
-	add("acme directory", set.GetAcmeDirectory())
-	add("acme email", set.GetAcmeEmail())
+	fields.Add("acme directory", set.GetAcmeDirectory())
+	fields.Add("acme email", set.GetAcmeEmail())
 	if port := set.GetAcmeHttpPort(); port != 0 {
-		add("acme http port", fmt.Sprint(port))
+		fields.Add("acme http port", fmt.Sprint(port))
 	}
 	return fields
 }

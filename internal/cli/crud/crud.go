@@ -137,13 +137,13 @@ func (k Commands[R]) details(r R) (fields []output.Column[R]) {
 		fields = k.Details(r)
 	}
 	if labels := r.GetMeta().GetLabels(); len(labels) > 0 {
-		fields = append(fields, output.Text("labels", func(R) string { return output.Labels(labels) }))
+		fields = append(fields, output.Field[R]("labels", output.Labels(labels)))
 	}
 	if by := r.GetMeta().GetManagedBy(); by != "" {
-		fields = append(fields, output.Text("managed by", func(R) string { return by }))
+		fields = append(fields, output.Field[R]("managed by", by))
 	}
 	if r.GetMeta().GetDeletionProtection() {
-		fields = append(fields, output.Text("deletion protection", func(R) string { return "on" }))
+		fields = append(fields, output.Field[R]("deletion protection", "on"))
 	}
 	return fields
 }

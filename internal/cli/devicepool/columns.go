@@ -54,7 +54,7 @@ func details(p pool) []output.Column[pool] {
 	for _, d := range p.GetStatus().GetDevices() {
 		functions := append([]string{d.GetDevice().GetAddress()}, d.GetDevice().GetFunctions()...)
 		text := fmt.Sprintf("%s/%s: %s", d.GetServer(), strings.Join(functions, "+"), state(d))
-		fields = append(fields, output.Column[pool]{Name: "device", Value: func(pool) output.Cell { return output.Plain(text) }})
+		fields = append(fields, output.Field[pool]("device", text))
 	}
 	return fields
 }

@@ -13,41 +13,35 @@ import (
 )
 
 // configDetails returns a column for each part of a container image's configuration that is set.
-func configDetails(i *argonv1.Image) (columns []output.Column[*argonv1.Image]) {
-	add := func(name, text string) {
-		if text != "" {
-			columns = append(columns, output.Column[*argonv1.Image]{
-				Name: name, Value: func(*argonv1.Image) output.Cell { return output.Plain(text) },
-			})
-		}
-	}
+func configDetails(i *argonv1.Image) []output.Column[*argonv1.Image] {
+	var fields output.Fields[*argonv1.Image]
 	c := i.GetStatus().GetConfig()
 	var labels []string
 	for _, key := range slices.Sorted(maps.Keys(c.GetLabels())) {
 		labels = append(labels, key+"="+c.GetLabels()[key])
 	}
-	add("source digest", i.GetStatus().GetSourceDigest())
-	add("entrypoint", quoteWords(c.GetEntrypoint()...))
-	add("command", quoteWords(c.GetCommand()...))
-	add("user", quoteWords(c.GetUser()))
-	add("workdir", quoteWords(c.GetWorkDir()))
-	add("environment", quoteWords(c.GetEnvironment()...))
-	add("stop signal", quoteWords(c.GetStopSignal()))
-	add("exposed ports", quoteWords(c.GetExposedPorts()...))
-	add("volumes", quoteWords(c.GetVolumes()...))
+	fields.Add("source digest", i.GetStatus().GetSourceDigest())
+	fields.Add("entrypoint", quoteWords(c.GetEntrypoint()...))
+	fields.Add("command", quoteWords(c.GetCommand()...))
+	fields.Add("user", quoteWords(c.GetUser()))
+	fields.Add("workdir", quoteWords(c.GetWorkDir()))
+	fields.Add("environment", quoteWords(c.GetEnvironment()...))
+	fields.Add("stop signal", quoteWords(c.GetStopSignal()))
+	fields.Add("exposed ports", quoteWords(c.GetExposedPorts()...))
+	fields.Add("volumes", quoteWords(c.GetVolumes()...))
 	if h := c.GetHealth(); h != nil {
-		add("health check", fmt.Sprintf("%s (every %v, timeout %v, retries %d)",
+		fields.Add("health check", fmt.Sprintf("%s (every %v, timeout %v, retries %d)",
 			quoteWords(h.GetCommand()...), h.GetInterval().AsDuration(), h.GetTimeout().AsDuration(), h.GetRetries()))
 	}
-	add("labels", quoteWords(labels...))
-	add("warnings", strings.Join(c.GetWarnings(), "; "))
+	fields.Add("labels", quoteWords(labels...))
+	fields.Add("warnings", strings.Join(c.GetWarnings(), "; "))
 	if i.GetStatus().GetAutomatic() {
-		add("retention", "removed after 24 hours without use")
+		fields.Add("retention", "removed after 24 hours without use")
 	}
 	if i.GetStatus().GetUnusedSince() != nil {
-		add("unused since", output.Time(i.GetStatus().GetUnusedSince()))
+		fields.Add("unused since", output.Time(i.GetStatus().GetUnusedSince()))
 	}
-	return columns
+	return fields
 }
 
 // quoteWords joins words with spaces, and quotes those that contain spaces or control characters.

@@ -39,9 +39,7 @@ func NewWhoAmICommand(sess *session.Session) *cobra.Command {
 		if sess.Server == "" {
 			name = "(admin socket)"
 		}
-		field := func(name, value string) output.Column[*argonv1.WhoAmIResponse] {
-			return output.Text(name, func(*argonv1.WhoAmIResponse) string { return value })
-		}
+		field := output.Field[*argonv1.WhoAmIResponse]
 		return output.ShowOne(sess.Out, *f, res, []output.Column[*argonv1.WhoAmIResponse]{
 			field("user", name), field("roles", roles), field("project", record.ProjectName(sess.Project)),
 			field("expires", output.Time(res.GetCredential().GetExpires())),

@@ -172,7 +172,7 @@ func encryptionText(s *argonv1.NetworkSpec) string {
 }
 
 func details(n view) (fields []output.Column[view]) {
-	add := func(name, text string) { fields = append(fields, output.Text(name, func(view) string { return text })) }
+	add := func(name, text string) { fields = append(fields, output.Field[view](name, text)) }
 	var members, aliases, spoofed []string
 	for _, m := range n.GetStatus().GetMembers() {
 		address := cmp.Or(strings.Join(m.GetAddresses(), ","), m.GetMac())

@@ -101,24 +101,20 @@ func columns(sess *session.Session) []output.Column[view] {
 }
 
 // details returns the extra fields that are shown for a single notifier.
-func details(n view) (fields []output.Column[view]) {
-	add := func(name, text string) {
-		if text != "" {
-			fields = append(fields, output.Column[view]{Name: name, Value: func(view) output.Cell { return output.Plain(text) }})
-		}
-	}
+func details(n view) []output.Column[view] {
+	var fields output.Fields[view]
 	spec := n.GetSpec()
-	add("smtp server", spec.GetSmtpServer())
-	add("smtp user", spec.GetSmtpUser())
-	add("from", spec.GetFrom())
+	fields.Add("smtp server", spec.GetSmtpServer())
+	fields.Add("smtp user", spec.GetSmtpUser())
+	fields.Add("from", spec.GetFrom())
 	if spec.GetSmtpPlaintext() {
-		add("tls", "off")
+		fields.Add("tls", "off")
 	} else if spec.GetCaPem() != "" {
-		add("tls", "custom CA")
+		fields.Add("tls", "custom CA")
 	}
-	add("delay", spec.GetDelay().AsDuration().String())
+	fields.Add("delay", spec.GetDelay().AsDuration().String())
 	for _, i := range n.GetStatus().GetOpenIncidents() {
-		add("incident", fmt.Sprintf("%s (since %s)", i.GetText(), output.Time(i.GetSince())))
+		fields.Add("incident", fmt.Sprintf("%s (since %s)", i.GetText(), output.Time(i.GetSince())))
 	}
 	return fields
 }

@@ -217,7 +217,7 @@ func details(r route) []output.Column[route] {
 		certificateColumn("expires", func(c *argonv1.RouteCertificate) string { return c.GetExpires().AsTime().Format(time.RFC3339) }),
 	}
 	if problem := cmp.Or(problemOf(r), r.GetStatus().GetCertificate().GetProblem()); problem != "" {
-		fields = append(fields, output.Text("problem", func(route) string { return problem }))
+		fields = append(fields, output.Field[route]("problem", problem))
 	}
 	return fields
 }
