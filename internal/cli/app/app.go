@@ -129,15 +129,11 @@ func historyCommand(sess *session.Session) *cobra.Command {
 		Use: "history NAME", Short: "Show the revision history of an app", Example: "  argon app history web",
 		Args: command.Takes("NAME"), ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.App]),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		res, err := client.Get[*argonv1.App](ctx, c, args[0])
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, res.GetStatus().GetHistory(), revisionColumns())
-	})
-	return cmd
+	return crud.PrintList(sess, cmd, revisionColumns(),
+		func(ctx context.Context, c *client.Client, args []string) ([]*argonv1.AppRevision, error) {
+			res, err := client.Get[*argonv1.App](ctx, c, args[0])
+			return res.GetStatus().GetHistory(), err
+		})
 }
 
 func rollBackCommand(sess *session.Session) *cobra.Command {

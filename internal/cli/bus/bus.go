@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -82,15 +83,9 @@ throughput.`,
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List message buses", Example: "  argon bus ls", Args: command.NoArgs}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := buses(ctx, c)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, busColumns)
+	return crud.PrintList(sess, cmd, busColumns, func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.App, error) {
+		return buses(ctx, c)
 	})
-	return cmd
 }
 
 func showCommand(sess *session.Session) *cobra.Command {

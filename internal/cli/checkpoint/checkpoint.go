@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -42,21 +43,16 @@ func listCommand(sess *session.Session) *cobra.Command {
 		}
 		return nil
 	}
-	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListCheckpointsRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		if len(args) > 0 {
-			req.Machine = args[0]
-		}
-		list, err := query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, req, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, checkpointColumns(sess))
-	})
-	return cmd
+	return crud.PrintList(sess, cmd, checkpointColumns(sess),
+		func(ctx context.Context, c *client.Client, args []string) ([]*argonv1.CheckpointView, error) {
+			if len(args) > 0 {
+				req.Machine = args[0]
+			}
+			return query.Collect(client.All(ctx, c.Checkpoints.ListCheckpoints, req, (*argonv1.ListCheckpointsResponse).GetCheckpoints))
+		})
 }
 
 func checkpointColumns(sess *session.Session) []output.Column[*argonv1.CheckpointView] {

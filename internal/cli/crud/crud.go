@@ -1,5 +1,6 @@
 // Package crud implements the commands create, ls, show, set and rm for the kinds that have the standard methods. The
-// package of a noun supplies the help text, the flags of the spec and the columns.
+// package of a noun supplies the help text, the flags of the spec and the columns. [PrintOne] and [PrintList] complete
+// other commands that only print the result of a call.
 package crud
 
 import (
@@ -255,4 +256,34 @@ func (k Commands[R]) remove(ctx context.Context, c *client.Client, name string, 
 
 func (Commands[R]) resource(meta *argonv1.Meta, spec proto.Message) R {
 	return schema.Fill(schema.New(schema.KindFor[R]()), meta, spec).(R)
+}
+
+// PrintOne completes a command that prints the record that call returns. It adds the --output flag.
+func PrintOne[T proto.Message](
+	sess *session.Session, cmd *cobra.Command, columns []output.Column[T], call func(context.Context, *client.Client, []string) (T, error),
+) *cobra.Command {
+	format := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		r, err := call(ctx, c, args)
+		if err != nil {
+			return err
+		}
+		return output.PrintOne(sess.Out, *format, r, columns)
+	})
+	return cmd
+}
+
+// PrintList is like PrintOne for a list of records.
+func PrintList[T proto.Message](
+	sess *session.Session, cmd *cobra.Command, columns []output.Column[T], call func(context.Context, *client.Client, []string) ([]T, error),
+) *cobra.Command {
+	format := cliflag.AddFormat(cmd)
+	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		list, err := call(ctx, c, args)
+		if err != nil {
+			return err
+		}
+		return output.PrintList(sess.Out, *format, list, columns)
+	})
+	return cmd
 }

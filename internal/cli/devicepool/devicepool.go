@@ -11,7 +11,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/crud"
-	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -52,16 +51,11 @@ func devicesCommand(sess *session.Session) *cobra.Command {
 		Use: "devices", Short: "List the PCI and USB devices of the servers",
 		Example: "  argon device-pool devices --on s2", Args: command.NoArgs,
 	}
-	f, req := cliflag.AddFormat(cmd), &argonv1.ListHostDevicesRequest{}
+	req := &argonv1.ListHostDevicesRequest{}
 	cliflag.AddServerFilter(sess, cmd, &req.Server, "list only the devices of `SERVER`")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		all, err := query.Collect(client.All(ctx, c.DevicePools.ListHostDevices, req, (*argonv1.ListHostDevicesResponse).GetDevices))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, all, deviceColumns)
+	return crud.PrintList(sess, cmd, deviceColumns, func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.HostDeviceView, error) {
+		return query.Collect(client.All(ctx, c.DevicePools.ListHostDevices, req, (*argonv1.ListHostDevicesResponse).GetDevices))
 	})
-	return cmd
 }
 
 func createCommand(pools crud.Commands[pool]) *cobra.Command {

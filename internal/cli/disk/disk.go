@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -36,17 +37,11 @@ func NewCommand(sess *session.Session) *cobra.Command {
 
 func listCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List disks", Example: "  argon disk ls\n  argon disk ls --on s1", Args: command.NoArgs}
-	f := cliflag.AddFormat(cmd)
 	var server string
 	cliflag.AddServerFilter(sess, cmd, &server, "list only the disks of this `SERVER`")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		disks, err := disksOf(ctx, c, server)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, disks, Columns)
+	return crud.PrintList(sess, cmd, Columns, func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.DiskView, error) {
+		return disksOf(ctx, c, server)
 	})
-	return cmd
 }
 
 // disksOf returns the disks of a server, or of all servers if server is empty.

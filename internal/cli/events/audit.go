@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -25,20 +26,16 @@ entries, use "argon events --kind audit -f -o json".`,
 		Example: "  argon audit --since 24h\n  argon audit --project shop --name web",
 	}
 	var since, until cliflag.Time
-	f, req := cliflag.AddFormat(cmd), &argonv1.ListEventsRequest{Kind: record.AuditKind}
+	req := &argonv1.ListEventsRequest{Kind: record.AuditKind}
 	cmd.Flags().Uint32VarP(&req.Limit, "limit", "n", 100, "number of most recent entries to show")
 	cmd.Flags().Var(&since, "since", "show only entries after `TIME`: a duration such as 1h, or a date with an optional time")
 	cmd.Flags().Var(&until, "until", "show only entries before `TIME`")
 	cmd.Flags().StringVar(&req.Name, "name", "", "show only entries about the object with this name")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	return crud.PrintList(sess, cmd, auditColumns, func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.Event, error) {
 		req.Since, req.Until = since.At(sess.Now()), until.At(sess.Now())
 		res, err := c.Events.ListEvents(ctx, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, res.GetEvents(), auditColumns)
+		return res.GetEvents(), err
 	})
-	return cmd
 }
 
 var auditColumns = []output.Column[*argonv1.Event]{

@@ -11,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/transfer"
 )
@@ -59,15 +59,10 @@ removed after 24 hours without use. To keep an image, import it instead.`,
 		Example: "  argon image pull nginx:1.27",
 		Args:    command.Takes("REFERENCE"), ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, imageColumns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Image, error) {
 		res, err := pull(ctx, sess, c, &argonv1.PullImageRequest{Reference: args[0], Pull: argonv1.PullPolicy_PULL_POLICY_ALWAYS})
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetImage(), imageColumns(sess))
+		return res.GetImage(), err
 	})
-	return cmd
 }
 
 func pruneCommand(sess *session.Session) *cobra.Command {
@@ -81,14 +76,9 @@ that no app revision, instance or volume uses. The cluster also does this after
 		Example: "  argon image prune --dry-run\n  argon image prune",
 		Args:    command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
 	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "list the images without removing them")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	return crud.PrintList(sess, cmd, imageColumns(sess), func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.Image, error) {
 		res, err := c.Images.PruneImages(ctx, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, res.GetImages(), imageColumns(sess))
+		return res.GetImages(), err
 	})
-	return cmd
 }

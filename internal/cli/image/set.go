@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
-	"github.com/argon-cluster/argon/internal/cli/output"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
@@ -26,18 +26,13 @@ keeps its replica.`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Image]),
 	}
-	f := cliflag.AddFormat(cmd)
 	cmd.Flags().Uint32Var(&spec.Replicas, "replicas", 0, "number of replicas of the image: 1, 2 or 3")
 	cliflag.AddProtectionChange(cmd)
 	cmd.MarkFlagsOneRequired("replicas", cliflag.ProtectionFlag)
 	cmd.PreRunE = cliflag.CheckChangedReplicas(&spec.Replicas)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, imageColumns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Image, error) {
 		change := &client.Change{Name: args[0], Spec: spec, DeletionProtection: cliflag.ProtectionChange(cmd)}
 		res, err := client.Set[*argonv1.Image](ctx, c, change)
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetResource().GetImage(), imageColumns(sess))
+		return res.GetResource().GetImage(), err
 	})
-	return cmd
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -78,16 +79,12 @@ func (k credentials) listCommand() *cobra.Command {
 		Use: "ls", Short: "List " + k.noun + "s", Example: "  argon " + record.FormatEnum(k.kind) + " ls",
 		Args: command.NoArgs,
 	}
-	f, user := cliflag.AddFormat(cmd), ""
+	user := ""
 	addUserFlag(k.sess, cmd, &user, "list only the "+k.noun+"s of the user `NAME`")
-	cmd.RunE = k.sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := k.list(ctx, c, user)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(k.sess.Out, *f, list, credentialColumns)
-	})
-	return cmd
+	return crud.PrintList(k.sess, cmd, credentialColumns,
+		func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.Credential, error) {
+			return k.list(ctx, c, user)
+		})
 }
 
 func (k credentials) removeCommand() *cobra.Command {

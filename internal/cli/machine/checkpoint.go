@@ -11,6 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
 
@@ -51,16 +52,11 @@ the suspend fails, the machine keeps running.`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Machine, error) {
 		res, err := session.CallWithProgress(ctx, sess, "suspending machine "+args[0], c.Machines.SuspendMachine,
 			&argonv1.SuspendMachineRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return printMachine(sess, *f, res.GetMachine())
+		return res.GetMachine(), err
 	})
-	return cmd
 }
 
 func resumeCommand(sess *session.Session) *cobra.Command {

@@ -83,15 +83,10 @@ to its disks is lost. To shut it down cleanly first, use "restart".`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Machine]),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Machine, error) {
 		res, err := c.Machines.ResetMachine(ctx, &argonv1.ResetMachineRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return printMachine(sess, *f, res.GetMachine())
+		return res.GetMachine(), err
 	})
-	return cmd
 }
 
 func restartCommand(sess *session.Session) *cobra.Command {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
@@ -140,13 +141,8 @@ func activateCommand(sess *session.Session) *cobra.Command {
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.ServerNames),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.ServerView, error) {
 		res, err := c.Servers.ActivateServer(ctx, &argonv1.ActivateServerRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetServer(), Columns(sess))
+		return res.GetServer(), err
 	})
-	return cmd
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/disk"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
@@ -31,18 +32,12 @@ func listCommand(sess *session.Session) *cobra.Command {
   argon server ls -o json | jq -r '.[] | select(.alive | not) | .server.meta.name'`,
 		Args: command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListServersRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cmd.Flags().StringVar(&req.Zone, "zone", "", "list only servers in this zone")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Servers.ListServers, req, (*argonv1.ListServersResponse).GetServers))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, Columns(sess))
+	return crud.PrintList(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.ServerView, error) {
+		return query.Collect(client.All(ctx, c.Servers.ListServers, req, (*argonv1.ListServersResponse).GetServers))
 	})
-	return cmd
 }
 
 func showCommand(sess *session.Session) *cobra.Command {

@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/confirm"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -170,23 +171,17 @@ func listCommand(sess *session.Session) *cobra.Command {
 		}
 		return nil
 	}
-	f := cliflag.AddFormat(cmd)
 	m.add(sess, cmd)
 	req := &argonv1.ListSnapshotsRequest{}
 	cliflag.AddPrefixFilter(cmd, &req.NamePrefix)
 	cliflag.AddLabelFilter(cmd, &req.Labels)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintList(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) ([]*argonv1.SnapshotView, error) {
 		req.Machine = m.name
 		if len(args) > 0 {
 			req.Volume = args[0]
 		}
-		list, err := query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, Columns(sess))
+		return query.Collect(client.All(ctx, c.Snapshots.ListSnapshots, req, (*argonv1.ListSnapshotsResponse).GetSnapshots))
 	})
-	return cmd
 }
 
 func Columns(sess *session.Session) []output.Column[*argonv1.SnapshotView] {

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -37,17 +38,11 @@ func listCommand(sess *session.Session) *cobra.Command {
   argon task ls --state failed -o json`,
 		Args: command.Takes(),
 	}
-	f := cliflag.AddFormat(cmd)
 	req := &argonv1.ListTasksRequest{}
 	cliflag.AddEnum(cmd, &req.States, "state", "in this `STATE`")
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		tasks, err := list(ctx, c, req)
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, tasks, columns(sess))
+	return crud.PrintList(sess, cmd, columns(sess), func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.Task, error) {
+		return list(ctx, c, req)
 	})
-	return cmd
 }
 
 func showCommand(sess *session.Session) *cobra.Command {
@@ -79,15 +74,10 @@ You need the role that starting the task requires.`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, names),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Task, error) {
 		res, err := c.Tasks.CancelTask(ctx, &argonv1.CancelTaskRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return output.PrintOne(sess.Out, *f, res.GetTask(), columns(sess))
+		return res.GetTask(), err
 	})
-	return cmd
 }
 
 func list(ctx context.Context, c *client.Client, req *argonv1.ListTasksRequest) ([]*argonv1.Task, error) {

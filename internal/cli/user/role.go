@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
@@ -97,15 +98,9 @@ func roleListCommand(sess *session.Session) *cobra.Command {
 		Use: "ls", Short: "List role bindings", Example: "  argon role ls\n  argon role ls --project shop",
 		Args: command.NoArgs,
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		list, err := query.Collect(client.All(ctx, c.Access.ListRoles, &argonv1.ListRolesRequest{}, (*argonv1.ListRolesResponse).GetRoles))
-		if err != nil {
-			return err
-		}
-		return output.PrintList(sess.Out, *f, list, roleColumns)
+	return crud.PrintList(sess, cmd, roleColumns, func(ctx context.Context, c *client.Client, _ []string) ([]*argonv1.RoleView, error) {
+		return query.Collect(client.All(ctx, c.Access.ListRoles, &argonv1.ListRolesRequest{}, (*argonv1.ListRolesResponse).GetRoles))
 	})
-	return cmd
 }
 
 var roleColumns = []output.Column[*argonv1.RoleView]{

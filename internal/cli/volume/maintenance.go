@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
@@ -32,7 +33,6 @@ data beyond the new end would be lost.`,
 		Args:              command.Takes("NAME", "SIZE"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
-	f := cliflag.AddFormat(cmd)
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		if err := size.Set(args[1]); err != nil {
 			return command.Usagef(cmd, "SIZE %v", err)
@@ -40,15 +40,11 @@ data beyond the new end would be lost.`,
 		cliflag.PrintSizeNote(sess, "SIZE", size)
 		return nil
 	}
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Volume, error) {
 		req.Name, req.Spec, req.Fields = args[0], &argonv1.VolumeSpec{SizeBytes: size.Bytes}, []string{"size_bytes"}
 		res, err := session.Set[*argonv1.Volume](ctx, sess, c, "resizing volume "+req.Name, req)
-		if err != nil {
-			return err
-		}
-		return printVolume(sess, *f, res.GetResource().GetVolume())
+		return res.GetResource().GetVolume(), err
 	})
-	return cmd
 }
 
 func printVolume(sess *session.Session, f output.Format, v *argonv1.Volume) error {

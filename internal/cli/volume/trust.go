@@ -7,9 +7,9 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
-	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
+	"github.com/argon-cluster/argon/internal/cli/crud"
 	"github.com/argon-cluster/argon/internal/cli/output"
 	"github.com/argon-cluster/argon/internal/cli/session"
 )
@@ -30,15 +30,10 @@ the data, use the volume with "argon machine run" instead.`,
 		Args:              command.Takes("NAME"),
 		ValidArgsFunction: completion.Args(sess, completion.Names[*argonv1.Volume]),
 	}
-	f := cliflag.AddFormat(cmd)
-	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+	return crud.PrintOne(sess, cmd, Columns(sess), func(ctx context.Context, c *client.Client, args []string) (*argonv1.Volume, error) {
 		res, err := c.Volumes.TrustVolume(ctx, &argonv1.TrustVolumeRequest{Name: args[0]})
-		if err != nil {
-			return err
-		}
-		return printVolume(sess, *f, res.GetVolume())
+		return res.GetVolume(), err
 	})
-	return cmd
 }
 
 // trustCell shows whether containers may mount a volume.
