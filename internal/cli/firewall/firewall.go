@@ -29,7 +29,12 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		`  argon firewall create db-only --network shop --to db --port 5432 --from web --allow
   argon firewall create no-more --network shop --to db --deny
   argon firewall ls`,
-		createCommand(rules), listCommand(rules), showCommand(rules), setCommand(rules), removeCommand(rules))
+		createCommand(rules),
+		listCommand(rules),
+		rules.Show(&cobra.Command{Short: "Show a firewall rule and the machines that it currently matches", Example: "  argon firewall show db-only"}),
+		setCommand(rules),
+		rules.Remove(&cobra.Command{Short: "Remove firewall rules", Example: "  argon firewall rm no-smtp"}),
+	)
 }
 
 func createCommand(rules commands) *cobra.Command {
@@ -111,20 +116,6 @@ func listCommand(rules commands) *cobra.Command {
 		return list, err
 	}
 	return rules.List(cmd)
-}
-
-func showCommand(rules commands) *cobra.Command {
-	return rules.Show(&cobra.Command{
-		Short:   "Show a firewall rule and the machines that it currently matches",
-		Example: "  argon firewall show db-only",
-	})
-}
-
-func removeCommand(rules commands) *cobra.Command {
-	return rules.Remove(&cobra.Command{
-		Short:   "Remove firewall rules",
-		Example: "  argon firewall rm no-smtp",
-	})
 }
 
 func columns() []output.Column[view] {

@@ -31,7 +31,12 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		`  argon network create office --bridge br0
   argon floating-ip create site --network office --ip 192.0.2.50 --to web
   argon floating-ip show site`,
-		createCommand(ips), listCommand(ips), showCommand(ips), setCommand(ips), removeCommand(ips))
+		createCommand(ips),
+		ips.List(&cobra.Command{Short: "List floating IPs and the server that announces each", Example: "  argon floating-ip ls"}),
+		ips.Show(&cobra.Command{Short: "Show a floating IP and its status", Example: "  argon floating-ip show site"}),
+		setCommand(ips),
+		removeCommand(ips),
+	)
 }
 
 // addTarget adds the --to flag, and returns the spec in which it sets the target.
@@ -70,20 +75,6 @@ addresses in the external network.`,
 	}
 	completion.Flag(ips.Session, cmd, "network", completion.Names[*argonv1.Network])
 	return ips.Create(cmd, spec)
-}
-
-func listCommand(ips commands) *cobra.Command {
-	return ips.List(&cobra.Command{
-		Short:   "List floating IPs and the server that announces each",
-		Example: "  argon floating-ip ls",
-	})
-}
-
-func showCommand(ips commands) *cobra.Command {
-	return ips.Show(&cobra.Command{
-		Short:   "Show a floating IP and its status",
-		Example: "  argon floating-ip show site",
-	})
 }
 
 func setCommand(ips commands) *cobra.Command {

@@ -32,8 +32,14 @@ func NewCommand(sess *session.Session) *cobra.Command {
 		`  argon network create shop
   argon machine create web --image debian --network shop
   argon network show shop`,
-		createCommand(networks), listCommand(networks), showCommand(networks), setCommand(networks),
-		renameCommand(networks), traceCommand(sess), removeCommand(networks))
+		createCommand(networks),
+		networks.List(&cobra.Command{Short: "List networks", Example: "  argon network ls"}),
+		networks.Show(&cobra.Command{Short: "Show a network and its members' addresses", Example: "  argon network show shop"}),
+		setCommand(networks),
+		renameCommand(networks),
+		traceCommand(sess),
+		removeCommand(networks),
+	)
 }
 
 const mtuUsage = "MTU of an overlay network, 1280 to 9000 (default: 1400, or 1320 if encrypted)"
@@ -104,20 +110,6 @@ machines join one VLAN of the bridge or NIC, and no addresses move.`,
 		return nil
 	}
 	return networks.Create(cmd, spec)
-}
-
-func listCommand(networks commands) *cobra.Command {
-	return networks.List(&cobra.Command{
-		Short:   "List networks",
-		Example: "  argon network ls",
-	})
-}
-
-func showCommand(networks commands) *cobra.Command {
-	return networks.Show(&cobra.Command{
-		Short:   "Show a network and its members' addresses",
-		Example: "  argon network show shop",
-	})
 }
 
 func removeCommand(networks commands) *cobra.Command {

@@ -29,8 +29,13 @@ func NewCommand(sess *session.Session) *cobra.Command {
 	return command.Group("notifier", "Send cluster warnings to a webhook or by email",
 		`  argon notifier create chat --webhook https://chat.example.com/hooks/TOKEN
   argon notifier test chat`,
-		createCommand(notifiers), listCommand(notifiers), showCommand(notifiers), setCommand(notifiers),
-		testCommand(sess), removeCommand(notifiers))
+		createCommand(notifiers),
+		notifiers.List(&cobra.Command{Short: "List notifiers and their delivery status", Example: "  argon notifier ls"}),
+		notifiers.Show(&cobra.Command{Short: "Show a notifier and its open incidents", Example: "  argon notifier show chat"}),
+		setCommand(notifiers),
+		testCommand(sess),
+		notifiers.Remove(&cobra.Command{Short: "Remove notifiers", Example: "  argon notifier rm chat"}),
+	)
 }
 
 func createCommand(notifiers commands) *cobra.Command {
@@ -43,20 +48,6 @@ resolved. Warnings that already exist are reported too.`,
       --secret-file password.txt --from argon@example.com --to ops@example.com`,
 	}
 	return notifiers.Create(cmd, addSpecFlags(cmd))
-}
-
-func listCommand(notifiers commands) *cobra.Command {
-	return notifiers.List(&cobra.Command{
-		Short:   "List notifiers and their delivery status",
-		Example: "  argon notifier ls",
-	})
-}
-
-func showCommand(notifiers commands) *cobra.Command {
-	return notifiers.Show(&cobra.Command{
-		Short:   "Show a notifier and its open incidents",
-		Example: "  argon notifier show chat",
-	})
 }
 
 func setCommand(notifiers commands) *cobra.Command {
@@ -79,13 +70,6 @@ func testCommand(sess *session.Session) *cobra.Command {
 			})
 		}),
 	}
-}
-
-func removeCommand(notifiers commands) *cobra.Command {
-	return notifiers.Remove(&cobra.Command{
-		Short:   "Remove notifiers",
-		Example: "  argon notifier rm chat",
-	})
 }
 
 func columns(sess *session.Session) []output.Column[view] {
