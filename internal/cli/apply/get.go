@@ -41,12 +41,7 @@ variables and command lines are.`,
 		Example: `  argon get machine web -o yaml
   argon get all --selector stack=shop -o yaml
   argon get app --watch`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) < 2 {
-				return command.Takes("KIND")(cmd, args)
-			}
-			return command.Takes("KIND", "NAME")(cmd, args)
-		},
+		Args: command.TakesOptional("KIND", "NAME"),
 		ValidArgsFunction: completion.Args(sess, func(context.Context, *client.Client) ([]string, error) {
 			return append([]string{allKinds}, apply.Kinds...), nil
 		}),

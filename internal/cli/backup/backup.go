@@ -79,7 +79,7 @@ func listCommand(sess *session.Session) *cobra.Command {
 		Use: "ls [KIND/NAME]", Short: "List backups, oldest first",
 		Long:    "Lists the backups in the targets. A cluster admin who names no project sees the\nbackups of all projects.",
 		Example: "  argon backup ls\n  argon backup ls machine/web --target offsite",
-		Args:    takesOptional("KIND/NAME"), ValidArgsFunction: completion.Args(sess, subjectNames),
+		Args:    command.TakesOptional("KIND/NAME"), ValidArgsFunction: completion.Args(sess, subjectNames),
 	}
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupsRequest{}
 	addTarget(sess, cmd, &req.Target, allTargets)
@@ -177,7 +177,7 @@ The next backup uploads damaged chunks again.
 
 ` + backupHelp,
 		Example: "  argon backup verify --target offsite\n  argon backup verify machine/web",
-		Args:    takesOptional("BACKUP"), ValidArgsFunction: completion.Args(sess, backupNames),
+		Args:    command.TakesOptional("BACKUP"), ValidArgsFunction: completion.Args(sess, backupNames),
 	}
 	follow, req := addFollower(sess, cmd), &argonv1.VerifyBackupsRequest{}
 	cmd.Flags().BoolVar(&req.Full, "full", false, "download all chunks of a large target, not only the next seventh")

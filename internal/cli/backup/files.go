@@ -62,7 +62,7 @@ file systems if the backup has several.
 
 ` + backupHelp,
 		Example: "  argon backup files machine/web /etc\n  argon backup files machine/web --file-system lvm/vg-home",
-		Args:    takesOptional("BACKUP", "PATH"), ValidArgsFunction: completion.Args(sess, backupNames),
+		Args:    command.TakesOptional("BACKUP", "PATH"), ValidArgsFunction: completion.Args(sess, backupNames),
 	}
 	f, req := cliflag.AddFormat(cmd), &argonv1.ListBackupFilesRequest{}
 	addTarget(sess, cmd, &req.Target, allTargets)
@@ -112,7 +112,7 @@ FILE is created only if the extraction succeeds.
 
 ` + backupHelp,
 		Example: "  argon backup extract machine/web /etc/fstab\n  argon backup extract share/home /alice alice.tar",
-		Args:    takesOptional("BACKUP", "PATH", "FILE"), ValidArgsFunction: completion.Args(sess, backupNames),
+		Args:    command.TakesOptional("BACKUP", "PATH", "FILE"), ValidArgsFunction: completion.Args(sess, backupNames),
 	}
 	req, force := &argonv1.ExtractBackupFileRequest{}, addForce(cmd)
 	addTarget(sess, cmd, &req.Target, allTargets)

@@ -31,17 +31,7 @@ func addBandwidth(cmd *cobra.Command, to *uint64, zeroMeans string) {
 	cmd.Flags().Var((*cliflag.ByteSize)(to), "bandwidth", "bytes per second that each backup may read, such as 50M; 0 means "+zeroMeans)
 }
 
-// takesOptional accepts the named arguments, with or without the last.
-func takesOptional(names ...string) cobra.PositionalArgs {
-	return func(cmd *cobra.Command, args []string) error {
-		if len(args) < len(names) {
-			return command.Takes(names[:len(names)-1]...)(cmd, args)
-		}
-		return command.Takes(names...)(cmd, args)
-	}
-}
-
-// optional returns the argument that takesOptional accepted, or "".
+// optional returns the argument that command.TakesOptional accepted, or "".
 func optional(args []string) string { return cmp.Or(args...) }
 
 // readText returns the content of the file that a flag names, or "" if path is empty.

@@ -107,7 +107,7 @@ if the target has the backups of only one.`,
 
 // withRecovery adds the argument, the flags and the run function that "recover" and "drill" share.
 func withRecovery(sess *session.Session, cmd *cobra.Command, req *argonv1.RecoverBackupsRequest) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = takesOptional("POLICY"), completion.Args(sess, completion.Names[policy])
+	cmd.Args, cmd.ValidArgsFunction = command.TakesOptional("POLICY"), completion.Args(sess, completion.Names[policy])
 	var before cliflag.Time
 	follow, f := addFollower(sess, cmd), cmd.Flags()
 	addTarget(sess, cmd, &req.Target, onlyTarget)

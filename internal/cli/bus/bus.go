@@ -52,12 +52,7 @@ func createCommand(sess *session.Session) *cobra.Command {
 reach others as the JetStream domain NAME. Additional buses add capacity and
 throughput.`,
 		Example: "  argon bus create\n  argon bus create orders --size 100GiB --replicas 3",
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return nil
-			}
-			return command.Takes("NAME")(cmd, args)
-		},
+		Args:    command.TakesOptional("NAME"),
 	}
 	f := cliflag.AddFormat(cmd)
 	wait.Add(cmd)

@@ -57,6 +57,16 @@ func Takes(names ...string) cobra.PositionalArgs {
 	}
 }
 
+// TakesOptional accepts the named arguments, with or without the last.
+func TakesOptional(names ...string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < len(names) {
+			return Takes(names[:len(names)-1]...)(cmd, args)
+		}
+		return Takes(names...)(cmd, args)
+	}
+}
+
 // TakesSome requires at least one argument.
 func TakesSome(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {

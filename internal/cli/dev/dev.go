@@ -345,7 +345,7 @@ func linkCommand(find findCluster, use, short, example string,
 			if len(args) == 2 && args[0] == args[1] {
 				return command.Usagef(cmd, "%s and %s are the same server", args[0], args[1])
 			}
-			return command.Takes([]string{"NAME", "NAME"}[:max(1, min(len(args), 2))]...)(cmd, args)
+			return command.TakesOptional("NAME", "NAME")(cmd, args)
 		},
 		ValidArgsFunction: completeDev(find),
 		RunE: func(cmd *cobra.Command, args []string) error {
