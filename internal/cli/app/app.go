@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -270,7 +271,7 @@ var appColumns = []output.Column[*argonv1.App]{
 var Details = []output.Column[*argonv1.App]{
 	{Name: "command", Value: func(v *argonv1.App) output.Cell {
 		c := v.GetSpec().GetTemplate().GetContainer()
-		return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
+		return output.Plain(strings.Join(slices.Concat(c.GetCommand(), c.GetArguments()), " "))
 	}},
 	{Name: "nic options", Value: func(v *argonv1.App) output.Cell {
 		var list []string
@@ -421,7 +422,7 @@ func revisionColumns() []output.Column[*argonv1.AppRevision] {
 		output.Text("until", func(r *argonv1.AppRevision) string { return output.Time(r.GetSince()) }),
 		{Name: "command", Value: func(r *argonv1.AppRevision) output.Cell {
 			c := r.GetSpec().GetTemplate().GetContainer()
-			return output.Plain(strings.Join(append(append([]string{}, c.GetCommand()...), c.GetArguments()...), " "))
+			return output.Plain(strings.Join(slices.Concat(c.GetCommand(), c.GetArguments()), " "))
 		}},
 		output.Text("image", func(r *argonv1.AppRevision) string {
 			return r.GetSpec().GetTemplate().GetContainer().GetImageId()

@@ -315,6 +315,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	set("allow-messaging", func() {
 		s.AllowMessaging = slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.GetAllowMessaging(), p.allowMessaging))))
 	})
+	set("reload-signal", func() { c.ReloadSignal = p.reloadSignal })
 	set("terminal", func() { c.Terminal = p.terminal })
 	set("read-only", func() { c.ReadOnly = p.readOnly })
 	set("zone", func() { s.Zone = p.zone })
@@ -347,10 +348,7 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 			return command.Usagef(cmd, "--on-update-failure %s: %v", p.onUpdateFailure, err)
 		}
 	}
-	limits := proto.CloneOf(of.GetLimits())
-	if limits == nil {
-		limits = &argonv1.Limits{}
-	}
+	limits := cmp.Or(proto.CloneOf(of.GetLimits()), &argonv1.Limits{})
 	set("cpu-cap", func() { limits.CpuPercent = uint32(p.cpuCap) })
 	set("cpu-weight", func() { limits.CpuWeight = p.cpuWeight })
 	set("network-rate", func() { limits.NetworkBytesPerSecond = uint64(p.networkRate) })
@@ -359,9 +357,6 @@ func (p *appFlags) read(cmd *cobra.Command, args []string, s *argonv1.AppSpec) (
 	}
 	if err := p.readJob(given, s); err != nil {
 		return command.Usagef(cmd, "%v", err)
-	}
-	if given("reload-signal") {
-		c.ReloadSignal = p.reloadSignal
 	}
 	if err := p.options.read(given, c); err != nil {
 		return command.Usagef(cmd, "%v", err)
@@ -423,8 +418,7 @@ func (p *appFlags) addLists(s *argonv1.AppSpec) error {
 // the same name.
 func mergeEnv(has, set []string) []string {
 	for _, e := range set {
-		name, _, _ := strings.Cut(e, "=")
-		has = slices.DeleteFunc(has, func(old string) bool { return strings.HasPrefix(old, name+"=") })
+		has = slices.DeleteFunc(has, func(old string) bool { return strings.HasPrefix(old, envKey(e)+"=") })
 		has = append(has, e)
 	}
 	return has

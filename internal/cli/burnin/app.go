@@ -16,6 +16,7 @@ import (
 	appcmd "github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/burnin/probe"
 	imagecmd "github.com/argon-cluster/argon/internal/cli/image"
+	"github.com/argon-cluster/argon/internal/cli/query"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cli/watch"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -86,8 +87,8 @@ func (b *burnIn) awaitInstance(ctx context.Context, app string, s *argonv1.Serve
 	var problem string
 	err = watch.Resource(ctx, b.api, app, func(now *argonv1.App) (bool, error) {
 		problem = now.GetStatus().GetProblem()
-		for _, v := range now.GetStatus().GetInstances() {
-			if m := v; m.GetStatus().GetInstanceOf().GetServerId() == s.GetMeta().GetId() {
+		for _, m := range now.GetStatus().GetInstances() {
+			if m.GetStatus().GetInstanceOf().GetServerId() == s.GetMeta().GetId() {
 				instance, problem = m, m.GetStatus().GetReason()
 			}
 		}
@@ -255,7 +256,7 @@ func checkSharePossible(servers []*argonv1.ServerView) error {
 }
 
 func (b *burnIn) createShare(ctx context.Context, _ *result) error {
-	servers, err := b.listServers(ctx)
+	servers, err := query.ListServers(ctx, b.api)
 	if err != nil {
 		return err
 	}

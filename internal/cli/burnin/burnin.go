@@ -135,7 +135,7 @@ func (b *burnIn) check(ctx context.Context, server, name string, do func(context
 
 // setUp selects the servers, and starts the app on all of them.
 func (b *burnIn) setUp(ctx context.Context, _ *result) error {
-	views, err := b.listServers(ctx)
+	views, err := query.ListServers(ctx, b.api)
 	if err != nil {
 		return err
 	}
@@ -155,11 +155,6 @@ func (b *burnIn) setUp(ctx context.Context, _ *result) error {
 		}
 	}
 	return b.createApp(ctx)
-}
-
-func (b *burnIn) listServers(ctx context.Context) ([]*argonv1.ServerView, error) {
-	return query.Collect(client.All(ctx, b.api.Servers.ListServers, &argonv1.ListServersRequest{},
-		(*argonv1.ListServersResponse).GetServers))
 }
 
 func checkTestable(v *argonv1.ServerView) error {

@@ -110,9 +110,7 @@ func (c *consoleFlags) install(ctx context.Context, sess *session.Session, api *
 		return err
 	}
 	cluster.Console = res.GetConsole()
-	for _, w := range res.GetWarnings() {
-		fmt.Fprintln(sess.Err, "warning: "+w)
-	}
+	sess.Warn(res.GetWarnings())
 	return nil
 }
 

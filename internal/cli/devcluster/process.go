@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/procstat"
 )
@@ -279,13 +280,4 @@ func signal(p process, mark string, s unix.Signal) error {
 // processPollInterval is the interval for polling process state.
 const processPollInterval = 5 * time.Millisecond
 
-func pause(ctx context.Context) error {
-	timer := time.NewTimer(processPollInterval)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timer.C:
-		return nil
-	}
-}
+func pause(ctx context.Context) error { return backoff.Sleep(ctx, processPollInterval) }

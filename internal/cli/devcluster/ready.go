@@ -10,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -77,10 +78,8 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 				return nil
 			}
 			c.progress(s.Name + ": " + missing)
-			select {
-			case <-ctx.Done():
+			if backoff.Sleep(ctx, statusPollInterval) != nil {
 				return s.wrapError(missing, errors.Join(ctx.Err(), err))
-			case <-time.After(statusPollInterval):
 			}
 		}
 	})

@@ -17,6 +17,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // Server is one `argon server` and all its processes. It is safe for concurrent use.
@@ -171,11 +172,8 @@ func (s *Server) Stop(ctx context.Context) error {
 		}
 	}
 	for err == nil && len(found) > 0 {
-		select {
-		case <-time.After(stopPoll):
+		if err = backoff.Sleep(ctx, stopPoll); err == nil {
 			found, err = processesOf(s.Dir)
-		case <-ctx.Done():
-			err = ctx.Err()
 		}
 	}
 	if err != nil {
@@ -227,7 +225,7 @@ func (s *Server) CutDataLink(ctx context.Context) error {
 	if err := s.needNetwork(); err != nil {
 		return err
 	}
-	return s.cluster.network.setLink(ctx, s.Name+lanEnd, false)
+	return s.cluster.network.setLink(ctx, s.LANCable(), false)
 }
 
 func (s *Server) setLink(ctx context.Context, up bool) error {

@@ -8,7 +8,7 @@ import (
 // SetMainSwitch turns the switch of the main network on or off. The servers keep their carrier
 // while it is off, so their packets are lost silently.
 func (c *Cluster) SetMainSwitch(ctx context.Context, on bool) error {
-	return c.setBridge(ctx, "bridge0", on)
+	return c.setBridge(ctx, mainBridge, on)
 }
 
 // SetDataSwitch is like SetMainSwitch for the second network.

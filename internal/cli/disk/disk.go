@@ -50,8 +50,7 @@ func disksOf(ctx context.Context, c *client.Client, server string) (disks []*arg
 		res, err := c.Servers.GetServer(ctx, &argonv1.GetServerRequest{Name: server})
 		return res.GetServer().GetDisks(), err
 	}
-	servers, err := query.Collect(client.All(ctx, c.Servers.ListServers, &argonv1.ListServersRequest{},
-		(*argonv1.ListServersResponse).GetServers))
+	servers, err := query.ListServers(ctx, c)
 	for _, s := range servers {
 		disks = append(disks, s.GetDisks()...)
 	}

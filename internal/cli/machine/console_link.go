@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/watch"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // consoleStream is the client side of the Console RPC.
@@ -79,10 +80,8 @@ func (k *consoleLink) isStarting(ctx context.Context) (why string, waits bool) {
 // stopped in the meantime.
 func (k *consoleLink) await(ctx context.Context) error {
 	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(watch.PollInterval):
+		if err := backoff.Sleep(ctx, watch.PollInterval); err != nil {
+			return err
 		}
 		if _, waits := k.isStarting(ctx); waits {
 			continue

@@ -84,12 +84,9 @@ func (h *modelFlags) add(cmd *cobra.Command) {
 
 func (h *modelFlags) fields() []specField {
 	fields := []specField{
-		{"hardware", "model.profile", func(m *argonv1.MachineSpec) error { m.Model.Profile = h.profile; return nil }},
-		{"cpu-type", "model.cpu_type", func(m *argonv1.MachineSpec) error { m.Model.CpuType = h.cpuType; return nil }},
-		{"system-uuid", "system_uuid", func(m *argonv1.MachineSpec) error {
-			m.SystemUuid = h.uuid
-			return nil
-		}},
+		{"hardware", "model.profile", put(func(m *argonv1.MachineSpec) { m.Model.Profile = h.profile })},
+		{"cpu-type", "model.cpu_type", put(func(m *argonv1.MachineSpec) { m.Model.CpuType = h.cpuType })},
+		{"system-uuid", "system_uuid", put(func(m *argonv1.MachineSpec) { m.SystemUuid = h.uuid })},
 	}
 	for _, one := range h.overrides {
 		fields = append(fields, specField{

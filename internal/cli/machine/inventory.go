@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
 const (
@@ -116,11 +117,7 @@ func sshEndpoint(m *argonv1.Machine, server string) (host string, port uint32) {
 		}
 		return server, p.GetClusterPort()
 	}
-	var addresses []string
-	for _, n := range m.GetSpec().GetNetworks() {
-		addresses = append(addresses, n.GetAddresses()...)
-	}
-	for _, text := range slices.Concat(addresses, m.GetStatus().GetGuest().GetAddresses()) {
+	for _, text := range workload.Addresses(m) {
 		if a, err := netip.ParseAddr(text); err == nil && a.IsGlobalUnicast() && a.Zone() == "" {
 			return a.String(), sshPort
 		}

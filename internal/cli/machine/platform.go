@@ -38,15 +38,11 @@ func (p *platformFlags) add(cmd *cobra.Command) {
 }
 
 func (p *platformFlags) fields() []specField {
-	boot := func(m *argonv1.MachineSpec) error {
+	boot := put(func(m *argonv1.MachineSpec) {
 		m.DirectBoot = &argonv1.DirectBoot{Kernel: p.kernel, Initrd: p.initrd, CommandLine: p.commandLine}
-		return nil
-	}
+	})
 	return []specField{
-		{"arch", "model.architecture", func(m *argonv1.MachineSpec) error {
-			m.Model.Architecture = argonv1.Architecture(p.architecture)
-			return nil
-		}},
+		{"arch", "model.architecture", put(func(m *argonv1.MachineSpec) { m.Model.Architecture = argonv1.Architecture(p.architecture) })},
 		{"hypervisor", "model.hypervisor", func(m *argonv1.MachineSpec) (err error) {
 			if p.hypervisor != "any" {
 				m.Model.Hypervisor, err = cliflag.ParseEnum[argonv1.Hypervisor](p.hypervisor, "any, qemu or xen")

@@ -91,7 +91,7 @@ A configuration that no server could provide is rejected.`,
 				return command.Usagef(cmd, "%v", err)
 			}
 		}
-		if err := cliflag.CheckChangedReplicas(&want.Replicas)(cmd, nil); err != nil {
+		if err := cliflag.CheckReplicas(cmd, want.GetReplicas()); err != nil {
 			return err
 		}
 		if len(req.Fields) == 0 && !slices.ContainsFunc(partFlagNames, flags.Changed) {

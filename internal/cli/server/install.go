@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/install"
 	"github.com/argon-cluster/argon/internal/host/luks"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -190,10 +191,8 @@ func waitForServer(ctx context.Context, sess *session.Session, c *client.Client)
 		if err == nil {
 			return s, nil
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, 100*time.Millisecond) != nil {
 			return nil, fmt.Errorf("install: the server was started but does not respond: see `journalctl -u argon`: %w", err)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

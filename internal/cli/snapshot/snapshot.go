@@ -3,7 +3,6 @@ package snapshot
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -241,13 +240,7 @@ var snapshotDetails = []output.Column[*argonv1.SnapshotView]{
 		return output.Plain(fmt.Sprintf("%s (%s)", english.Plural(int(v.GetSnapshot().GetGroupSize()), "volume", ""),
 			v.GetSnapshot().GetGroup()))
 	}},
-	{Name: "labels", Value: func(v *argonv1.SnapshotView) output.Cell {
-		var labels []string
-		for _, k := range slices.Sorted(maps.Keys(v.GetSnapshot().GetLabels())) {
-			labels = append(labels, k+"="+v.GetSnapshot().GetLabels()[k])
-		}
-		return output.Plain(strings.Join(labels, ", "))
-	}},
+	output.Text("labels", func(v *argonv1.SnapshotView) string { return output.Labels(v.GetSnapshot().GetLabels()) }),
 	{Name: "generation", Value: func(v *argonv1.SnapshotView) output.Cell { return output.Number(v.GetSnapshot().GetGeneration()) }},
 }
 

@@ -53,7 +53,7 @@ device that holds data or is in use is rejected. Add and remove disks later with
 		if len(spec.GetDisks()) == 0 {
 			return nil, command.Usagef(cmd, "at least one --disk is required")
 		}
-		return &argonv1.Store{Meta: &argonv1.Meta{}, Spec: spec}, cliflag.CheckChangedReplicas(&spec.Replicas)(cmd, nil)
+		return &argonv1.Store{Meta: &argonv1.Meta{}, Spec: spec}, cliflag.CheckReplicas(cmd, spec.GetReplicas())
 	})
 }
 

@@ -260,7 +260,7 @@ verified first, so a damaged file changes nothing.
 	var disk transfer.Disk
 	disk.AddFlag(cmd)
 	cliflag.AddStorage(cmd, &header.Storage)
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cliflag.CheckReplicas(cmd, header.GetReplicas()) }
+	cmd.PreRunE = cliflag.CheckChangedReplicas(&header.Replicas)
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		header.Name, disk.Paths, disk.Format = args[0], args[1:], header.GetFormat()
 		data, err := disk.Open(ctx, sess, c)
