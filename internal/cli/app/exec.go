@@ -157,7 +157,7 @@ func ExecCommand(sess *session.Session, cmd *cobra.Command, kind string, start *
 	}
 	cmd.RunE = sess.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		start.Name, start.Command = args[0], args[1:]
-		code, err := ExecIn(ctx, sess, c, kind, start, sess.In)
+		code, err := Exec(ctx, sess, c, kind, start, sess.In)
 		if err == nil && code != 0 {
 			return &command.ExitError{Code: int(code)}
 		}
@@ -184,7 +184,7 @@ have a terminal (run --terminal). It keeps running when you detach with ctrl-].`
 		if output.IsTerminal(sess.In) {
 			typed = &detachReader{sess.In, leave}
 		}
-		_, err := Exec(ctx, sess, c, start, typed)
+		_, err := Exec(ctx, sess, c, catalog.KindApp, start, typed)
 		return workload.IgnoreDetach(ctx, err)
 	})
 	return cmd
@@ -205,16 +205,9 @@ func (l *detachReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Exec runs a command in an app. The command reads its input from the "typed" reader and
-// writes to the session's output streams.
+// Exec runs a command in an app or a machine. The command reads its input from the "typed" reader
+// and writes to the session's output streams.
 func Exec(
-	ctx context.Context, sess *session.Session, c *client.Client, start *argonv1.ExecInAppRequest_Start, typed io.Reader,
-) (code int32, err error) {
-	return ExecIn(ctx, sess, c, catalog.KindApp, start, typed)
-}
-
-// ExecIn is like Exec for an app or a machine.
-func ExecIn(
 	ctx context.Context, sess *session.Session, c *client.Client, kind string, start *argonv1.ExecInAppRequest_Start, typed io.Reader,
 ) (code int32, err error) {
 	ctx, cancel := context.WithCancel(ctx)

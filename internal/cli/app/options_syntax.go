@@ -85,5 +85,5 @@ func formatTmpfs(t *argonv1.TmpfsMount) string {
 
 // formatSize returns a size as one word, or "" for zero.
 func formatSize(bytes uint64) string {
-	return strings.ReplaceAll((*cliflag.ByteSize)(&bytes).String(), " ", "")
+	return (*cliflag.ByteSize)(&bytes).String()
 }

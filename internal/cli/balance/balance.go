@@ -22,11 +22,9 @@ import (
 // ReplicasFlag is the --balance value that selects the default rebalancing mode.
 const ReplicasFlag = "replicas"
 
-func balanceWord(b argonv1.Balance) string { return cmp.Or(record.FormatEnum(b), ReplicasFlag) }
-
 // Settings formats the automatic rebalancing mode and its limits.
 func Settings(s *argonv1.Settings) string {
-	text := balanceWord(s.GetBalance())
+	text := cmp.Or(record.FormatEnum(s.GetBalance()), ReplicasFlag)
 	if hours := s.GetBalanceHours(); hours != "" {
 		text += ", during " + hours + " UTC"
 	}

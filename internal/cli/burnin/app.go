@@ -12,6 +12,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	appcmd "github.com/argon-cluster/argon/internal/cli/app"
 	"github.com/argon-cluster/argon/internal/cli/burnin/probe"
@@ -141,7 +142,7 @@ func (b *burnIn) call(ctx context.Context, t target, req probe.Request) (res pro
 func (b *burnIn) exec(ctx context.Context, in *argonv1.InstanceOf, command ...string) ([]byte, error) {
 	var out, message bytes.Buffer
 	start := &argonv1.ExecInAppRequest_Start{Name: in.GetApp(), Instance: in.GetNumber(), Command: command}
-	code, err := appcmd.Exec(ctx, &session.Session{Out: &out, Err: &message}, b.api, start, strings.NewReader(""))
+	code, err := appcmd.Exec(ctx, &session.Session{Out: &out, Err: &message}, b.api, catalog.KindApp, start, strings.NewReader(""))
 	if err == nil && code != 0 {
 		err = fmt.Errorf("call the probe: %s", strings.TrimSpace(message.String()))
 	}

@@ -140,10 +140,6 @@ func runCommand(sess *session.Session) *cobra.Command {
 	return cmd
 }
 
-func isBus(v *argonv1.App) bool {
-	return v.GetSpec().GetTemplate().GetContainer().GetBus()
-}
-
 func buses(ctx context.Context, c *client.Client) ([]*argonv1.App, error) {
 	req := &argonv1.ListResourcesRequest{Filter: map[string]string{"spec.template.container.bus": "true"}}
 	return client.Find[*argonv1.App](ctx, c, req)
@@ -151,7 +147,7 @@ func buses(ctx context.Context, c *client.Client) ([]*argonv1.App, error) {
 
 func busOf(ctx context.Context, c *client.Client, name string) (*argonv1.App, error) {
 	res, err := client.Get[*argonv1.App](ctx, c, name)
-	if err == nil && !isBus(res) {
+	if err == nil && !res.GetSpec().GetTemplate().GetContainer().GetBus() {
 		err = fmt.Errorf("app %s is not a message bus: see `argon bus ls`", name)
 	}
 	return res, err

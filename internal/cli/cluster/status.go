@@ -45,15 +45,15 @@ func NewStatusCommand(sess *session.Session) *cobra.Command {
 
 func printStatus(sess *session.Session, s *argonv1.StatusResponse) error {
 	sheet := output.NewSheet(sess.Out)
-	fields := statusFields
+	fields := slices.Clone(statusFields)
 	if s.GetShutdown() != nil {
-		fields = slices.Insert(slices.Clone(fields), 1, output.Column[*argonv1.StatusResponse]{Name: "shutdown", Value: statusShutdown})
+		fields = slices.Insert(fields, 1, output.Column[*argonv1.StatusResponse]{Name: "shutdown", Value: statusShutdown})
 	}
 	if consoleHost(s.GetCluster()) != "" {
-		fields = append(slices.Clone(fields), output.Column[*argonv1.StatusResponse]{Name: "console", Value: statusConsole})
+		fields = append(fields, output.Column[*argonv1.StatusResponse]{Name: "console", Value: statusConsole})
 	}
 	if s.GetWithoutBackupTotal() > 0 {
-		fields = append(slices.Clone(fields), output.Text("backups", statusBackups))
+		fields = append(fields, output.Text("backups", statusBackups))
 	}
 	if err := output.WriteFields(sheet, s, fields); err != nil {
 		return err

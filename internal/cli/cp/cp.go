@@ -193,7 +193,7 @@ func (c copier) run(ctx context.Context, at location, args []string, in io.Reade
 		start.Name, start.WorkDir, at.kind = at.jobName(), mountPath, catalog.KindApp
 	}
 	var message messageWriter
-	switch code, err := app.ExecIn(ctx, &session.Session{In: in, Out: out, Err: &message}, c.client, at.kind, start, in); {
+	switch code, err := app.Exec(ctx, &session.Session{In: in, Out: out, Err: &message}, c.client, at.kind, start, in); {
 	case err != nil || code == 0:
 		return err
 	case code == filetool.ExitNotEmpty:

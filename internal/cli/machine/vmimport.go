@@ -81,13 +81,13 @@ func importStreams(
 	ctx context.Context, sess *session.Session, c *client.Client, req *argonv1.Machine, format string,
 	paths []string,
 ) (*argonv1.ImportMachineResponse, error) {
-	sources, err := transfer.OpenSources(sess, paths)
-	if err != nil {
-		return nil, fmt.Errorf("machine import: %w", err)
-	}
-	defer transfer.CloseSources(sources)
 	var disks []vmimport.Upload
-	for _, s := range sources {
+	for _, path := range paths { // Open all files first, so that a problem is reported before any upload starts.
+		s, err := transfer.OpenSource(sess, path)
+		if err != nil {
+			return nil, fmt.Errorf("machine import: %w", err)
+		}
+		defer s.Close()
 		write := func(w io.Writer) error { _, err := io.Copy(w, s); return err }
 		disks = append(disks, vmimport.Upload{Name: s.Name, Format: image.Format(format), Size: int64(s.Size), Write: write})
 	}

@@ -351,7 +351,7 @@ func Complete(sess *session.Session, m *MachineFlag) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		req := &argonv1.ListSnapshotsRequest{}
 		switch {
-		case m != nil && m.name != "":
+		case m.name != "":
 			req.Machine = m.name
 		case len(args) == 0:
 			return completion.Lookup(sess, cmd, completion.Names[*argonv1.Volume])

@@ -118,27 +118,6 @@ func OpenSource(sess *session.Session, path string) (*source, error) {
 	return s, nil
 }
 
-// OpenSources opens all the files, or none if any of them cannot be opened. A problem with a later
-// file is therefore reported before any upload starts.
-func OpenSources(sess *session.Session, paths []string) ([]*source, error) {
-	var list []*source
-	for _, path := range paths {
-		s, err := OpenSource(sess, path)
-		if err != nil {
-			CloseSources(list)
-			return nil, err
-		}
-		list = append(list, s)
-	}
-	return list, nil
-}
-
-func CloseSources(list []*source) {
-	for _, s := range list {
-		_ = s.Close() // The file was only read.
-	}
-}
-
 // SendData reads all of the data and passes it in chunks to the "send" function.
 func SendData(data io.Reader, send func(piece []byte) error) error {
 	buf := make([]byte, ImportChunk)

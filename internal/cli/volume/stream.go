@@ -47,7 +47,9 @@ only the changes since an earlier snapshot.`,
 		Args:              command.Takes("NAME[/SNAPSHOT]", "FILE|-"),
 		ValidArgsFunction: completion.ThenFiles(sess, volumesAndSnapshots),
 	}
-	f := addFormatOf(cmd, exportFormats, "output format: raw, qcow2 or stream (default: from the file extension, otherwise raw)")
+	cmd.Flags().Var((*exportFormat)(&req.Format), "format",
+		"output format: raw, qcow2 or stream (default: from the file extension, otherwise raw)")
+	completion.Words(cmd, "format", exportFormats...)
 	cmd.Flags().StringVar(&req.Since, "since", "", "export an incremental stream of the changes since this `SNAPSHOT`")
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite an existing file")
 	_ = cmd.RegisterFlagCompletionFunc("since",
@@ -66,7 +68,7 @@ only the changes since an earlier snapshot.`,
 				return command.Usagef(cmd, "%q is not NAME or NAME/SNAPSHOT", args[0])
 			}
 		}
-		req.Format = cmp.Or(string(*f), formatOfFile(args[1], req.GetSince() != ""))
+		req.Format = cmp.Or(req.GetFormat(), formatOfFile(args[1], req.GetSince() != ""))
 		if req.GetSince() != "" && req.GetFormat() != "stream" {
 			return command.Usagef(cmd, "--since requires the stream format, but --format is %s", req.GetFormat())
 		}
@@ -86,31 +88,18 @@ only the changes since an earlier snapshot.`,
 	return cmd
 }
 
-// addFormatOf adds a --format flag with the given choices to a command.
-func addFormatOf(cmd *cobra.Command, formats []string, help string) *chosen {
-	f := &choice{of: formats}
-	cmd.Flags().Var(f, "format", help)
-	completion.Words(cmd, "format", formats...)
-	return &f.chosen
-}
+// exportFormat is a flag value that is restricted to exportFormats.
+type exportFormat string
 
-// choice is a flag value that is restricted to a list of words.
-type choice struct {
-	of []string
-	chosen
-}
+func (f *exportFormat) String() string { return string(*f) }
 
-type chosen string
+func (f *exportFormat) Type() string { return "FORMAT" }
 
-func (c *choice) String() string { return string(c.chosen) }
-
-func (c *choice) Type() string { return "FORMAT" }
-
-func (c *choice) Set(s string) error {
-	if !slices.Contains(c.of, s) {
-		return fmt.Errorf("%q is not one of %s", s, strings.Join(c.of, ", "))
+func (f *exportFormat) Set(s string) error {
+	if !slices.Contains(exportFormats, s) {
+		return fmt.Errorf("%q is not one of %s", s, strings.Join(exportFormats, ", "))
 	}
-	c.chosen = chosen(s)
+	*f = exportFormat(s)
 	return nil
 }
 
