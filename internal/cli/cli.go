@@ -61,8 +61,8 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/volume"
 )
 
-// Main runs one command and returns the process's exit code: 0 on success, 1 on failure, and 2 for
-// a usage error. SIGINT and SIGTERM cancel the command.
+// Main runs one command and returns the process's exit code: 0 on success, 1 on failure, 2 for a
+// usage error, and 3 for a server failure that a restart cannot fix. SIGINT and SIGTERM cancel the command.
 func Main(args []string, version string, in io.Reader, out, errs io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
@@ -151,7 +151,6 @@ several), or to a remote cluster after "argon login".`,
 	return root
 }
 
-// addGroup adds commands under a title.
 func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
 	root.AddGroup(&cobra.Group{ID: title, Title: title})
 	for _, c := range commands {

@@ -414,8 +414,7 @@ func instanceReason(s *argonv1.MachineStatus) string {
 	return s.GetReason()
 }
 
-// revisionColumns returns the columns for an app's revision history. images maps image IDs to
-// names.
+// revisionColumns returns the columns for an app's revision history.
 func revisionColumns() []output.Column[*argonv1.AppRevision] {
 	return []output.Column[*argonv1.AppRevision]{
 		{Name: "revision", Value: func(r *argonv1.AppRevision) output.Cell { return output.Number(r.GetRevision()) }},

@@ -46,7 +46,7 @@ func Follow(
 }
 
 // FollowDeployment is like Follow, but holds a first start to the standard of an update: the instances must stay
-// healthy for apps.MinHealthyTime.
+// healthy for appplan.MinHealthyTime.
 func FollowDeployment(
 	ctx context.Context, sess *session.Session, c *client.Client, name string, revision uint32, wait cliflag.Wait,
 ) (*argonv1.App, error) {

@@ -165,7 +165,7 @@ func CheckpointNames(ctx context.Context, c *client.Client) ([]string, error) {
 	return RecordNames(list, (*argonv1.CheckpointView).GetCheckpoint), err
 }
 
-// Names lists the names of the resources for shell
+// Names lists the names of the resources of the kind R.
 func Names[R schema.Object](ctx context.Context, c *client.Client) ([]string, error) {
 	all, err := client.List[R](ctx, c, "", nil)
 	return RecordNames(all, func(r R) R { return r }), err

@@ -221,7 +221,6 @@ func HasNetns() bool {
 	return err == nil && os.Geteuid() == 0
 }
 
-// ip runs the ip command.
 func ip(ctx context.Context, args ...string) error {
 	out, err := exec.CommandContext(ctx, "ip", args...).CombinedOutput()
 	if errors.Is(err, exec.ErrNotFound) {

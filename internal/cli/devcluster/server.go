@@ -214,7 +214,7 @@ func (s *Server) PIDs(part Part) ([]int, error) {
 	return pids, err
 }
 
-// Cut disconnects the server from everything else, in both directions.
+// Cut disconnects the server from the main network, in both directions.
 func (s *Server) Cut(ctx context.Context) error { return s.setLink(ctx, false) }
 
 // Heal undoes Cut.

@@ -40,7 +40,7 @@ type serverState struct {
 	DataAddress string `json:"dataAddress,omitempty"`
 	Zone        string `json:"zone,omitempty"`
 	Witness     bool   `json:"witness,omitempty"`
-	// IsCut is true if the server is disconnected from all others. CutFrom lists the servers that
+	// IsCut is true if the server is cut off the main network. CutFrom lists the servers that
 	// this server cannot send to, because its packets to them are dropped.
 	IsCut   bool     `json:"cut,omitempty"`
 	CutFrom []string `json:"cutFrom,omitempty"`

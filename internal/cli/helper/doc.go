@@ -1,4 +1,3 @@
-// Package helper implements the hidden commands that the daemon runs as child processes: the
-// container shim, the container setup helper, the TPM helper and the tunnel. Commands for users
-// belong elsewhere.
+// Package helper implements the hidden commands that a server runs as child processes, such as the
+// container shim, the proxy and the TPM helper. Commands for users belong elsewhere.
 package helper

@@ -27,8 +27,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image/fetch"
 )
 
-// This file implements `argon machine create`.
-
 func createCommand(sess *session.Session) *cobra.Command {
 	var flags createFlags
 	var wait cliflag.Wait

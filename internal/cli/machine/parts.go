@@ -16,7 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/workload"
 )
 
-// partFlags holds the flags of `machine set` that edit published ports and labels.
+// partFlags holds the flags of `machine set` that edit published ports, disks and labels.
 type partFlags struct {
 	detach           []string
 	ports, unpublish []string

@@ -17,8 +17,6 @@ import (
 	"github.com/argon-cluster/argon/internal/image"
 )
 
-// This file implements `argon machine run`.
-
 func runCommand(sess *session.Session) *cobra.Command {
 	var flags runFlags
 	var wait cliflag.Wait

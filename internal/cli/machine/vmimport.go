@@ -100,8 +100,7 @@ type subnet struct {
 	netip.Prefix
 }
 
-// keepNICs gives the new machine the NIC addresses of the VM or host that is being imported. It
-// lists the cluster's subnets, checks that the requested networks exist, and calls placeNICs.
+// keepNICs gives the new machine the NIC addresses of the VM or host that is being imported.
 func keepNICs(ctx context.Context, sess *session.Session, c *client.Client, s *argonv1.MachineSpec, had []p2v.NIC) error {
 	if len(had) == 0 {
 		return nil

@@ -138,7 +138,6 @@ func store(
 
 var errEmpty = errors.New("value is empty")
 
-// readSecret reads a secret's value.
 func readSecret(ctx context.Context, sess *session.Session, name, file string) (value []byte, err error) {
 	switch {
 	case file != "-":

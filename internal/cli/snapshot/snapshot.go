@@ -124,7 +124,6 @@ snapshotted at the same instant.`,
 	return cmd
 }
 
-// take takes a snapshot and prints it.
 func take(ctx context.Context, sess *session.Session, c *client.Client, f output.Format, req *argonv1.CreateSnapshotRequest) error {
 	res, err := session.CallWithProgress(ctx, sess, "taking snapshot "+req.GetName(), c.Snapshots.CreateSnapshot, req)
 	if err != nil {

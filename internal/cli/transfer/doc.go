@@ -1,4 +1,4 @@
 // Package transfer moves disk data between local files and the API: it opens sources, uploads them,
-// keeps output files from being overwritten and shows progress bars. The server, not this package,
-// parses and converts image formats.
+// keeps output files from being overwritten and shows progress bars. The parsing and conversion of image
+// formats belong in other packages.
 package transfer

@@ -24,8 +24,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
-// This file implements `argon volume show`.
-
 func showCommand(sess *session.Session) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "show NAME",
