@@ -36,3 +36,13 @@ func TestAdviceFollowsServerError(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// Without --project, a copied command would act on the default project's object of the same name.
+func TestSuggestedCommandKeepsTheProject(t *testing.T) {
+	for _, noun := range []string{"machine", "route", "registry"} {
+		got, want := InProject("see `argon "+noun+" ls`", "shop"), "see `argon --project shop "+noun+" ls`"
+		if got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

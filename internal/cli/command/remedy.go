@@ -218,7 +218,9 @@ func RenderRemedy(r *argonv1.Remedy) string {
 }
 
 // projectCommand matches the start of a suggested command that acts in a project.
-var projectCommand = regexp.MustCompile("`argon (machine|app|volume|snapshot|checkpoint|share|image|secret|network|floating-ip|firewall) ")
+var projectCommand = regexp.MustCompile(
+	"`argon (machine|app|volume|snapshot|checkpoint|share|image|secret|network|floating-ip|firewall|route|registry) ",
+)
 
 // InProject adds --project to the commands that text suggests. Without the flag, a copied command
 // would act on an object of the same name in another project.
