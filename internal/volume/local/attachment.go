@@ -92,9 +92,8 @@ func newAttachment(s *Store, v *catalogv1.Volume) *attachment {
 func (a *attachment) run(previous *attachment, replicaID uint32, guestRuns bool) {
 	if previous != nil {
 		previous.end(volume.ErrDeposed)
-		select {
-		case <-previous.idle:
-		case <-a.ctx.Done():
+		<-previous.idle // Wait even if this attachment ends, because the next one waits only for this one.
+		if a.ctx.Err() != nil {
 			return
 		}
 	}

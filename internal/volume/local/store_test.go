@@ -268,6 +268,32 @@ func TestOpenedTooLate(t *testing.T) {
 	w.must(<-start(w.attach(false), volume.OpWrite))
 }
 
+// I/O that hangs in one attachment delays all later attachments, and not only the next one.
+func TestHungIOOutlivesTheNextAttachment(t *testing.T) {
+	w := newFixture(t)
+	first := w.attach(false)
+	<-first.Ready()
+	hung, unblock := make(chan struct{}), make(chan struct{})
+	w.Disk.OnNextSync(func() error {
+		close(hung)
+		<-unblock
+		return nil
+	})
+	start(first, volume.OpFlush)
+	<-hung
+	second := w.attach(false)
+	third := w.attach(false)
+	<-first.Done()
+	<-second.Done()
+	select {
+	case <-third.Ready():
+		t.Error("the third attachment serves while a request of the first is in flight")
+	case <-time.After(500 * time.Millisecond): // usually long enough to expose the bug
+	}
+	close(unblock)
+	w.must(<-start(third, volume.OpWrite))
+}
+
 func TestFullAgain(t *testing.T) {
 	w := newFixture(t)
 	a := w.attach(false)
