@@ -16,13 +16,9 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-const (
-	// maxInFlight is the maximum number of concurrent requests.
-	maxInFlight = 256
-	// closeTimeout is how long an ending attachment waits for in-flight disk I/O before it fails
-	// the remaining requests.
-	closeTimeout = 2 * time.Second
-)
+// closeTimeout is how long an ending attachment waits for in-flight disk I/O before it fails
+// the remaining requests.
+const closeTimeout = 2 * time.Second
 
 // retryPauses is the backoff for operations that wait for free space or the catalog.
 var retryPauses = backoff.Exponential{Initial: 100 * time.Millisecond, Max: time.Second}
@@ -76,7 +72,7 @@ type attachment struct {
 func newAttachment(s *Store, v *catalogv1.Volume) *attachment {
 	a := &attachment{
 		store: s, id: v.GetMeta().GetId(), name: v.GetMeta().GetName(), epoch: v.GetEpoch(),
-		slots: make(chan struct{}, maxInFlight), pending: map[*volume.Request]bool{},
+		slots: make(chan struct{}, volume.MaxInFlight), pending: map[*volume.Request]bool{},
 		noted: map[string]bool{}, opened: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
 		idle: make(chan struct{}), suspects: make(chan int64, maxSuspects),
 	}
@@ -291,7 +287,7 @@ func (a *attachment) drain() error {
 	case <-a.ctx.Done():
 		return a.ctx.Err()
 	}
-	for range maxInFlight { // acquire every slot
+	for range volume.MaxInFlight { // acquire every slot
 		select {
 		case a.slots <- struct{}{}:
 		case <-a.ctx.Done():
@@ -325,11 +321,9 @@ func (a *attachment) end(err error) {
 		}
 		close(a.idle)
 	}()
-	late := time.NewTimer(closeTimeout)
-	defer late.Stop()
 	select {
 	case <-a.idle:
-	case <-late.C:
+	case <-time.After(closeTimeout):
 	}
 	a.mu.Lock()
 	left := a.pending

@@ -10,7 +10,7 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/layer"
 )
 
-// Submit implements volume.Device. It blocks while maxInFlight requests are in flight.
+// Submit implements volume.Device. It blocks while volume.MaxInFlight requests are in flight.
 func (a *attachment) Submit(r *volume.Request) {
 	select {
 	case a.slots <- struct{}{}:
