@@ -35,16 +35,12 @@ const MaxString = 4096
 // Transmission flags.
 const (
 	FlagHasFlags        uint16 = 1 << 0
-	FlagReadOnly        uint16 = 1 << 1
 	FlagSendFlush       uint16 = 1 << 2
 	FlagSendFUA         uint16 = 1 << 3
-	FlagRotational      uint16 = 1 << 4
 	FlagSendTrim        uint16 = 1 << 5
 	FlagSendWriteZeroes uint16 = 1 << 6
 	FlagSendDF          uint16 = 1 << 7
 	FlagCanMultiConn    uint16 = 1 << 8
-	FlagSendResize      uint16 = 1 << 9
-	FlagSendCache       uint16 = 1 << 10
 	FlagSendFastZero    uint16 = 1 << 11
 )
 
@@ -74,7 +70,6 @@ const (
 	RepInfo        OptionReply = 3
 	RepMetaContext OptionReply = 4
 	RepErrUnsup    OptionReply = 1<<31 + 1
-	RepErrPolicy   OptionReply = 1<<31 + 2
 	RepErrInvalid  OptionReply = 1<<31 + 3
 	RepErrUnknown  OptionReply = 1<<31 + 6
 	RepErrShutdown OptionReply = 1<<31 + 7
@@ -86,10 +81,9 @@ func (r OptionReply) IsError() bool { return r&(1<<31) != 0 }
 
 // Kinds of information in RepInfo.
 const (
-	InfoExport      uint16 = 0
-	InfoName        uint16 = 1
-	InfoDescription uint16 = 2
-	InfoBlockSize   uint16 = 3
+	InfoExport    uint16 = 0
+	InfoName      uint16 = 1
+	InfoBlockSize uint16 = 3
 )
 
 // Command is a client's request in the transmission phase.
@@ -146,9 +140,7 @@ type Errno uint32
 
 // The error codes, from "Error values" in the specification.
 const (
-	EPERM     Errno = 1
 	EIO       Errno = 5
-	ENOMEM    Errno = 12
 	EINVAL    Errno = 22
 	ENOSPC    Errno = 28
 	EOVERFLOW Errno = 75
