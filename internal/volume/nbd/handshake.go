@@ -248,12 +248,10 @@ func (h *negotiator) structuredReply(opt proto.Option, data []byte) {
 }
 
 func (h *negotiator) listContexts(opt proto.Option, data []byte) {
-	if !h.contextsFor(opt, data, func(q contextQuery) bool {
+	lists := func(q contextQuery) bool {
 		return len(q.queries) == 0 || slices.Contains(q.queries, proto.BaseAllocation) || slices.Contains(q.queries, "base:")
-	}, 0) {
-		return
 	}
-	h.add(opt, proto.RepAck, nil)
+	h.contextsFor(opt, data, lists, 0)
 }
 
 func (h *negotiator) setContexts(opt proto.Option, data []byte) {
@@ -266,30 +264,25 @@ func (h *negotiator) setContexts(opt proto.Option, data []byte) {
 		h.session.allocation, h.contextsOf = slices.Contains(q.queries, proto.BaseAllocation), q.export
 		return h.session.allocation
 	}
-	if !h.contextsFor(opt, data, selects, allocationID) {
-		return
-	}
-	h.add(opt, proto.RepAck, nil)
+	h.contextsFor(opt, data, selects, allocationID)
 }
 
 // contextsFor handles an option that lists or selects NBD metadata contexts. If the client's
-// queries match base:allocation, the only supported context, it replies with that context. It
-// returns false if it replied with an error.
-func (h *negotiator) contextsFor(opt proto.Option, data []byte, match func(contextQuery) bool, id uint32) bool {
+// queries match base:allocation, the only supported context, it replies with that context.
+func (h *negotiator) contextsFor(opt proto.Option, data []byte, match func(contextQuery) bool, id uint32) {
 	q, ok := parseContextQuery(data)
 	switch {
 	case !ok:
 		h.fail(opt, proto.RepErrInvalid, "malformed metadata context query")
-		return false
+		return
 	case !h.serves(q.export):
 		h.fail(opt, proto.RepErrUnknown, "unknown export")
-		return false
-	}
-	if match(q) {
+		return
+	case match(q):
 		b := binary.BigEndian.AppendUint32(nil, id)
 		h.add(opt, proto.RepMetaContext, append(b, proto.BaseAllocation...))
 	}
-	return true
+	h.add(opt, proto.RepAck, nil)
 }
 
 // infoRequest is the data of OptInfo and OptGo.
@@ -301,11 +294,7 @@ type infoRequest struct {
 func parseInfoRequest(data []byte) (infoRequest, bool) {
 	p := parser{data: data, ok: true}
 	req := infoRequest{export: p.string()}
-	n := int(p.uint16())
-	for range n {
-		if !p.ok {
-			break
-		}
+	for n := p.uint16(); n > 0 && p.ok; n-- {
 		req.wanted = append(req.wanted, p.uint16())
 	}
 	return req, p.finished()
@@ -320,8 +309,7 @@ type contextQuery struct {
 func parseContextQuery(data []byte) (contextQuery, bool) {
 	p := parser{data: data, ok: true}
 	q := contextQuery{export: p.string()}
-	n := p.uint32()
-	for ; n > 0 && p.ok; n-- {
+	for n := p.uint32(); n > 0 && p.ok; n-- {
 		query := p.string()
 		if !strings.Contains(query, ":") {
 			return q, false

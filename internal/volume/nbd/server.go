@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -156,14 +157,7 @@ func (s *Server) stop() {
 	})
 }
 
-func (s *Server) isStopping() bool {
-	select {
-	case <-s.stopping:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Server) isStopping() bool { return chans.IsClosed(s.stopping) }
 
 func (s *Server) accept() {
 	for id := uint64(1); ; id++ {

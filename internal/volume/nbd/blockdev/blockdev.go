@@ -163,7 +163,7 @@ func Await(ctx context.Context, socket string, log *slog.Logger, dial func() err
 		if failures == 10 {
 			log.Warn("volume is unavailable; waiting", "socket", socket, "err", err)
 		}
-		if backoff.Sleep(ctx, pauses.After(failures)) != nil {
+		if pauses.Wait(ctx, failures) != nil {
 			return fmt.Errorf("connect to volume: %w", errors.Join(ctx.Err(), err))
 		}
 	}

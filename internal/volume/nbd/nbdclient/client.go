@@ -93,8 +93,7 @@ func (e *Error) Error() string { return fmt.Sprintf("NBD error %d: %s", e.Errno,
 
 // Errno returns the error number of an *Error, or 0 for any other error.
 func Errno(err error) proto.Errno {
-	var e *Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Errno
 	}
 	return 0
@@ -401,7 +400,7 @@ func (c *Client) dataChunk(call *Call, length int64) error {
 	}
 	off, n := int64(binary.BigEndian.Uint64(b[:]))-call.Off, length-int64(len(b))
 	if off < 0 || off+n > int64(len(call.Data)) {
-		return fmt.Errorf("data chunk outside the requested range")
+		return errors.New("data chunk outside the requested range")
 	}
 	_, err := io.ReadFull(c.r, call.Data[off:off+n])
 	return err
@@ -417,7 +416,7 @@ func (c *Client) holeChunk(call *Call, length int64) error {
 	}
 	off, n := int64(binary.BigEndian.Uint64(b[:]))-call.Off, int64(binary.BigEndian.Uint32(b[8:]))
 	if off < 0 || off+n > int64(len(call.Data)) {
-		return fmt.Errorf("hole chunk outside the requested range")
+		return errors.New("hole chunk outside the requested range")
 	}
 	clear(call.Data[off : off+n])
 	return nil
