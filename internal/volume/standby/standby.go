@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/nbd"
 )
 
 // Device queues its requests until Activate is called. It is safe for concurrent use.
@@ -60,15 +61,10 @@ func (d *Device) Submit(r *volume.Request) {
 // Extents forwards the call to the attached volume's device, once Activate has provided that
 // device.
 func (d *Device) Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error {
-	if to, ok := d.target().(extents); ok {
+	if to, ok := d.target().(nbd.Extents); ok {
 		return to.Extents(off, n, found)
 	}
 	return nil
-}
-
-// extents is a local copy of the nbd.Extents interface.
-type extents interface {
-	Extents(off, n int64, found func(n int64, hole, zero bool) (more bool)) error
 }
 
 // Activate forwards all requests to a device, starting with the queued ones. It has no effect if it
