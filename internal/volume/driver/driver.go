@@ -7,6 +7,7 @@
 package driver
 
 import (
+	"cmp"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -148,9 +149,7 @@ const DefaultLocal = argonv1.VolumeStore_VOLUME_STORE_LOCAL
 // Lookup returns the driver of a store, or nil and false if the store is unknown. A new store is
 // registered by adding a case here.
 func Lookup(store argonv1.VolumeStore) (Driver, bool) {
-	switch store {
-	case argonv1.VolumeStore_VOLUME_STORE_UNSPECIFIED:
-		return Lookup(Default)
+	switch cmp.Or(store, Default) {
 	case argonv1.VolumeStore_VOLUME_STORE_MIRROR:
 		return replicaStore{}, true
 	case argonv1.VolumeStore_VOLUME_STORE_LOCAL:

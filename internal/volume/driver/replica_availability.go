@@ -20,12 +20,8 @@ import (
 
 // Created implements Driver. It does not wait for replicas on servers that are down.
 func (replicaStore) Created(st *catalog.State, v *catalogv1.Volume) bool {
-	for _, r := range v.GetReplicas() {
-		if record.BeingCreated(r) && alive(st, r.GetServerId()) {
-			return false
-		}
-	}
-	return true
+	pending := func(r *argonv1.Replica) bool { return record.BeingCreated(r) && alive(st, r.GetServerId()) }
+	return !slices.ContainsFunc(v.GetReplicas(), pending)
 }
 
 // Unavailable implements Driver.

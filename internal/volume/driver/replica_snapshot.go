@@ -12,32 +12,25 @@ import (
 
 // This file maintains the snapshots and bases that replicas hold.
 
-// PlanSnapshots implements Driver.
+// PlanSnapshots implements Driver. It removes deleted replicas from the snapshot records, and drops
+// each snapshot that no replica holds any longer. It also drops each snapshot that is marked for
+// removal, once no clone depends on that snapshot.
 func (replicaStore) PlanSnapshots(p Pass, v *catalogv1.Volume) []*argonv1.Event {
-	events := p.planSnapshots(v)
-	p.dropUnusedBase(v)
-	return events
-}
-
-// planSnapshots removes deleted replicas from the snapshot records. It drops each snapshot that no
-// replica holds any longer. It also drops each snapshot that is marked for removal, once no clone
-// depends on that snapshot.
-func (p Pass) planSnapshots(v *catalogv1.Volume) []*argonv1.Event {
 	var events []*argonv1.Event
 	v.Snapshots = slices.DeleteFunc(v.Snapshots, func(s *argonv1.Snapshot) bool {
 		if !record.Taken(s) {
 			return false
 		}
-		s.ReplicaIds = slices.DeleteFunc(s.ReplicaIds, func(id uint32) bool {
-			return !slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return r.GetId() == id })
-		})
+		s.ReplicaIds = slices.DeleteFunc(s.ReplicaIds, func(id uint32) bool { return record.Replica(v, id) == nil })
 		lost := len(s.GetReplicaIds()) == 0
 		if lost {
-			events = append(events, p.loseSnapshot(v, s))
+			events = append(events, loseSnapshot(v, s))
 		}
 		return lost
 	})
-	return append(events, p.dropRemovedSnapshots(v)...)
+	events = append(events, p.dropRemovedSnapshots(v)...)
+	dropUnusedBase(v)
+	return events
 }
 
 // dropRemovedSnapshots drops the snapshots that are marked for removal and have no clones.
@@ -55,7 +48,7 @@ func (p Pass) dropRemovedSnapshots(v *catalogv1.Volume) (events []*argonv1.Event
 
 // loseSnapshot handles a snapshot that was lost because its last replica is gone. It cancels any
 // pending rollback to the snapshot, and returns an event that reports the loss.
-func (p Pass) loseSnapshot(v *catalogv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
+func loseSnapshot(v *catalogv1.Volume, s *argonv1.Snapshot) *argonv1.Event {
 	message := fmt.Sprintf("snapshot %s lost: all replicas that held it are gone", s.GetName())
 	if v.GetRollbackTo() == s.GetId() {
 		v.RollbackTo = 0
@@ -86,7 +79,7 @@ func (p Pass) hasDependents(v *catalogv1.Volume, r *argonv1.Replica) bool {
 // advances the volume to epoch 1. This is needed because a new replica at epoch 0 is created from
 // the base and is assumed to be in sync. Without a base, that assumption would be wrong. From epoch
 // 1 on, a new replica is resynced instead.
-func (p Pass) dropUnusedBase(v *catalogv1.Volume) {
+func dropUnusedBase(v *catalogv1.Volume) {
 	if !baseUnused(v) {
 		return
 	}
