@@ -78,9 +78,13 @@ func HeldBy(st *catalog.State, v *catalogv1.Volume, parent *argonv1.Replica) []*
 
 // PendingBaseServers returns the servers that are still fetching a volume's base image.
 func PendingBaseServers(st *catalog.State, v *catalogv1.Volume) []string {
-	var ids []string
+	return imageServers(st, v, false)
+}
+
+// imageServers returns the servers whose copy of a volume's base image is ready, or is not.
+func imageServers(st *catalog.State, v *catalogv1.Volume, ready bool) (ids []string) {
 	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
-		if !c.GetReady() {
+		if c.GetReady() == ready {
 			ids = append(ids, c.GetServerId())
 		}
 	}
@@ -112,13 +116,7 @@ func BaseServers(st *catalog.State, v *catalogv1.Volume) []string {
 				})
 			})
 	}
-	var ids []string
-	for _, c := range st.Images.Get(v.GetBase().GetImageId()).GetCopies() {
-		if c.GetReady() {
-			ids = append(ids, c.GetServerId())
-		}
-	}
-	return ids
+	return imageServers(st, v, true)
 }
 
 // HasParent reports whether a disk has the snapshot that a volume was cloned from.
