@@ -132,8 +132,8 @@ func (d *Disk) RecordIOError() {
 // disk hangs, and the second resumes their use afterwards. The third reports whether any request
 // has been waiting for the disk ever since the previous call of that callback. SetHooks must be
 // called before Run.
-func (d *Disk) SetHooks(suspend, resume func(), owes func() bool) {
-	d.suspend, d.resume, d.hasWaiters, d.used = suspend, resume, owes, true
+func (d *Disk) SetHooks(suspend, resume func(), hasWaiters func() bool) {
+	d.suspend, d.resume, d.hasWaiters, d.used = suspend, resume, hasWaiters, true
 }
 
 // Path returns the disk's directory.
@@ -241,7 +241,6 @@ func (d *Disk) Run(ctx context.Context) error {
 	}
 }
 
-// recordProbe records the result of a probe.
 func (d *Disk) recordProbe(err error) {
 	d.resume()
 	if err != nil {
@@ -298,8 +297,7 @@ func (d *Disk) probe() error {
 
 // probeError returns a probe failure without the name of the probe file.
 func probeError(what string, err error) error {
-	var at *fs.PathError
-	if errors.As(err, &at) {
+	if at, ok := errors.AsType[*fs.PathError](err); ok {
 		err = at.Err
 	}
 	return fmt.Errorf("the disk cannot be %s: %w", what, err)

@@ -124,8 +124,8 @@ func (d *Disks) Add(ctx context.Context, path, class string, recorded []*argonv1
 		return nil, fmt.Errorf("the disk has the same ID as disk %s, which has been in use since this server started: "+
 			"to add the same disk again, restart the server", a.Name)
 	}
+	// Ignore cancellation, because the next attempt would reject a partly created file system.
 	if err := d.prepare(context.WithoutCancel(ctx), &a, found); err != nil {
-		// Ignore cancellation, because the next attempt would reject a partly created file system.
 		if label == nil {
 			a.release()
 		}
@@ -222,13 +222,10 @@ func diskNumber(name string) int {
 
 func (d *Disks) write(list diskList) error {
 	text, err := json.MarshalIndent(list, "", "  ")
+	if err = cmp.Or(err, os.MkdirAll(d.dir, 0o700)); err == nil {
+		err = writeFileDurably(d.listPath(), text)
+	}
 	if err != nil {
-		return fmt.Errorf("write disk list: %w", err)
-	}
-	if err := os.MkdirAll(d.dir, 0o700); err != nil {
-		return fmt.Errorf("write disk list: %w", err)
-	}
-	if err := writeFileDurably(d.listPath(), text); err != nil {
 		return fmt.Errorf("write disk list: %w", err)
 	}
 	d.list = list
