@@ -323,18 +323,8 @@ func (s *subject) growth() {
 	s.create()
 	a := s.attach()
 	s.must(s.do(a, write(size-512, repeatByte('a', 512))))
-	_, err := s.w.Records.UpdateVolume(s.Context(), volumeID, func(v *catalogv1.Volume) error {
-		v.DesiredSizeBytes = 2 * size
-		return nil
-	})
-	s.must(err)
-	for {
-		changed := s.w.Records.VolumeChanged("")
-		if s.record().GetSizeBytes() == 2*size {
-			break
-		}
-		s.wait(changed)
-	}
+	s.w.Records.Change(volumeID, func(v *catalogv1.Volume) { v.DesiredSizeBytes = 2 * size })
+	s.w.Records.Await(s.T, volumeID, func(v *catalogv1.Volume) bool { return v.GetSizeBytes() == 2*size })
 	if got := s.record().GetDesiredSizeBytes(); got != 0 {
 		s.Errorf("desired size after growing = %d, want 0", got)
 	}

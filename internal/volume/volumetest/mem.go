@@ -3,10 +3,11 @@
 package volumetest
 
 import (
-	"fmt"
+	"bytes"
 	"math/rand/v2"
 	"sync"
 
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
@@ -19,15 +20,13 @@ type MemDevice struct {
 	wake    sync.Cond
 	rng     *rand.Rand
 	data    []byte
-	durable []byte // the contents that survive a power cut
-	dirty   []span // ranges where data and durable may differ
+	durable []byte         // the contents that survive a power cut
+	dirty   []volume.Range // ranges where data and durable may differ
 	waiting []*volume.Request
 	stalled bool
 	closed  bool
 	hook    func(*volume.Request) error
 }
-
-type span struct{ off, len int64 }
 
 // extentSize is the granularity at which Extents detects zeros, in bytes.
 const extentSize = 4096
@@ -85,22 +84,13 @@ func (d *MemDevice) extent(off, end int64) (hole bool, n int64) {
 	at := off
 	for at < end {
 		next := min(at-at%extentSize+extentSize, end)
-		zero := isZero(d.data[at:next])
+		zero := filetree.IsZero(d.data[at:next])
 		if at > off && zero != hole {
 			break
 		}
 		hole, at = zero, next
 	}
 	return hole, at - off
-}
-
-func isZero(b []byte) bool {
-	for _, v := range b {
-		if v != 0 {
-			return false
-		}
-	}
-	return true
 }
 
 // Stall holds all requests until Resume is called.
@@ -147,7 +137,7 @@ func (d *MemDevice) Grow(size int64) {
 func (d *MemDevice) Bytes() []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return append([]byte(nil), d.data...)
+	return bytes.Clone(d.data)
 }
 
 // PowerCut discards all writes that were not made durable by a flush or FUA.
@@ -155,7 +145,7 @@ func (d *MemDevice) PowerCut() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, s := range d.dirty {
-		copy(d.data[s.off:s.off+s.len], d.durable[s.off:])
+		copy(d.data[s.Start:s.End], d.durable[s.Start:])
 	}
 	d.dirty = nil
 }
@@ -204,8 +194,8 @@ func (d *MemDevice) next() (*volume.Request, error) {
 }
 
 func (d *MemDevice) do(r *volume.Request) error {
-	if r.Off < 0 || r.Len < 0 || r.Off%volume.SectorSize != 0 || r.Len%volume.SectorSize != 0 || r.Off > int64(len(d.data))-r.Len {
-		return fmt.Errorf("%s %d bytes at offset %d (device size %d): %w", r.Op, r.Len, r.Off, len(d.data), volume.ErrRange)
+	if err := r.CheckRange(int64(len(d.data))); err != nil {
+		return err
 	}
 	if d.hook != nil {
 		if err := d.hook(r); err != nil {
@@ -222,14 +212,14 @@ func (d *MemDevice) do(r *volume.Request) error {
 		clear(place)
 	case volume.OpFlush:
 		for _, s := range d.dirty {
-			copy(d.durable[s.off:s.off+s.len], d.data[s.off:])
+			copy(d.durable[s.Start:s.End], d.data[s.Start:])
 		}
 		d.dirty = nil
 	}
 	if r.Op.Changes() && r.FUA {
 		copy(d.durable[r.Off:], place)
 	} else if r.Op.Changes() {
-		d.dirty = append(d.dirty, span{r.Off, r.Len})
+		d.dirty = append(d.dirty, volume.Range{Start: r.Off, End: r.Off + r.Len})
 	}
 	return nil
 }
