@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"io"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -149,16 +150,7 @@ func (f *FS) ReadDir(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	return sorted(n.names), nil
-}
-
-func sorted[V any](m map[string]V) []string {
-	names := make([]string, 0, len(m))
-	for name := range m {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return slices.Sorted(maps.Keys(n.names)), nil
 }
 
 // SyncDir makes the names in a directory survive a crash.
@@ -169,16 +161,8 @@ func (f *FS) SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	n.synced = copyNames(n.names)
+	n.synced = maps.Clone(n.names)
 	return nil
-}
-
-func copyNames(m map[string]*inode) map[string]*inode {
-	c := make(map[string]*inode, len(m))
-	for k, v := range m {
-		c[k] = v
-	}
-	return c
 }
 
 // Free returns the number of bytes that can be written.
@@ -264,10 +248,10 @@ func (f *FS) crash(n *inode) {
 		return
 	}
 	if f.rng.IntN(2) == 0 {
-		n.names = copyNames(n.synced)
+		n.names = maps.Clone(n.synced)
 	}
-	n.synced = copyNames(n.names)
-	for _, name := range sorted(n.names) {
+	n.synced = maps.Clone(n.names)
+	for _, name := range slices.Sorted(maps.Keys(n.names)) {
 		f.crash(n.names[name])
 	}
 }
@@ -277,12 +261,7 @@ func (f *FS) crashFile(n *inode) {
 		n.now = resized(n.now, len(n.disk))
 	}
 	n.disk = resized(n.disk, len(n.now))
-	pages := make([]int, 0, len(n.dirty))
-	for p := range n.dirty {
-		pages = append(pages, p)
-	}
-	slices.Sort(pages)
-	for _, p := range pages {
+	for _, p := range slices.Sorted(maps.Keys(n.dirty)) {
 		lost := n.dirty[p]
 		keep := f.rng.IntN(3) // 0 keeps nothing, 1 the whole page, and 2 random sectors
 		for off := p * page; off < min((p+1)*page, len(n.now)); off += sector {
