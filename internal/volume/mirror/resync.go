@@ -59,7 +59,6 @@ type resyncState struct {
 	pauseTo time.Duration
 	done    int64
 	total   int64
-	started time.Duration
 
 	// ending is true while the resync performs its final steps, after the last chunk has been
 	// copied.
@@ -106,7 +105,7 @@ func (c *Core) mayResync(p *peer) bool {
 func (c *Core) beginResync(p *peer) {
 	r := c.replicaRecord(p.id)
 	cp := &resyncState{
-		have: map[uint32]bool{}, started: c.now,
+		have: map[uint32]bool{},
 		base: r.GetEqualBefore(), resumeTo: int64(r.GetCopiedTo()), resumeBase: r.GetCopiedBase(),
 	}
 	for _, s := range c.readySnapshots() {

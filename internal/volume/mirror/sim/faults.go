@@ -152,7 +152,7 @@ func (w *world) onServing(h *primary) {
 }
 
 // ended is called when an attachment has ended on its own.
-func (w *world) ended(h *primary, _ error) {
+func (w *world) ended(h *primary) {
 	clear(h.bytes)
 	if w.deposed(h) {
 		w.checker.Forget(h.number)

@@ -177,7 +177,7 @@ func (h *primary) applyEffects(effects []mirror.Effect) {
 	if h.core.Ended() && !h.over {
 		h.over = true
 		h.w.trace("primary %d ends: %v", h.number, h.core.Err())
-		h.w.ended(h, h.core.Err())
+		h.w.ended(h)
 	}
 }
 

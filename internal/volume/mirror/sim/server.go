@@ -113,7 +113,7 @@ func (s *server) crashDisk(power bool) {
 	for _, h := range s.w.primaries {
 		if h.server == s && !h.over {
 			h.over = true
-			s.w.ended(h, nil)
+			s.w.ended(h)
 		}
 		for _, c := range h.conns {
 			if c.server == s {
