@@ -1,8 +1,8 @@
 // Package volume defines the interfaces of volume storage: the Store that an engine implements, and
 // the block Device between the NBD server and an attachment.
 //
-// It contains those interfaces, the request type and the shared errors. Store implementations
-// (mirror, local) and protocols (nbd, wire) are in subpackages.
+// It also contains what the engines share: requests, ranges, errors and changes to a volume's record.
+// Store implementations (mirror, local) and protocols (nbd, wire) are in subpackages.
 package volume
 
 import (

@@ -68,7 +68,7 @@ type Files struct {
 	preparing sync.Mutex
 	prepared  *prepared // guarded by preparing
 	views     sync.Mutex
-	view      *View // the view that ReadSnapshot last used; guarded by views
+	view      *View // the view that LastView last returned; guarded by views
 }
 
 // Hooks inject durability bugs, such as a skipped sync. They are for tests only.

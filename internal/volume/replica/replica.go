@@ -369,9 +369,9 @@ func (r *Replica) change(off, n int64, generation uint64, fua bool, op func(gene
 }
 
 // classifyError decides whether an error from a modifying operation marks the replica as failed.
-// Three errors leave the replica's data intact and are only returned: a full disk, an unreadable
-// base, and corruption that was detected before it could spread. Any other error marks the replica
-// as failed.
+// Four errors leave the replica's data intact and are only returned: a full disk, an unreadable
+// base, a missing snapshot, and corruption that was detected before it could spread. Any other error
+// marks the replica as failed.
 func (r *Replica) classifyError(what string, err error) error {
 	switch {
 	case err == nil:
