@@ -123,19 +123,19 @@ func floatingIPClaims() claims[*catalogv1.FloatingIP] {
 // changeClaims adds operations to c for a record's unique values, such as addresses. The operations
 // reserve the values when the record is created, and release them when it is deleted.
 func (t descriptor[T]) changeClaims(c *change, r T, v verb) {
-	if below := t.claims.usedBelow; below != nil && v == deleting {
-		c.guards = append(c.guards, noKeyUnder(uniquePrefix+below(r)))
-	}
-	if t.claims.contents != nil && v == deleting {
-		for _, prefix := range t.claims.contents(r) {
-			c.guards = append(c.guards, noKeyUnder(prefix))
-		}
-	}
 	switch v {
 	case creating:
 		c.guards = append(c.guards, projectGuards(t.projectOf(r))...)
 		c.claim(t.id(r), t.claimed(r), claimed{})
 	case deleting:
+		if t.claims.usedBelow != nil {
+			c.guards = append(c.guards, noKeyUnder(uniquePrefix+t.claims.usedBelow(r)))
+		}
+		if t.claims.contents != nil {
+			for _, prefix := range t.claims.contents(r) {
+				c.guards = append(c.guards, noKeyUnder(prefix))
+			}
+		}
 		c.claim(t.id(r), claimed{}, t.claimed(r))
 	}
 }

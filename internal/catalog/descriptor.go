@@ -202,16 +202,12 @@ type kind interface {
 	// take stores a record that was received from another server, or deletes it if value is nil.
 	take(st *State, id string, value []byte) error
 	// changeOf returns the transaction change that creates, updates or deletes a record, as
-	// selected by v. ok is false if the record is of another kind.
-	changeOf(r Record, v verb) (c change, ok bool, err error)
+	// selected by v.
+	changeOf(r Record, v verb) (change, error)
 }
 
-// stateKinds lists the kinds that a State holds, and txnKinds lists those that can be part of a
-// transaction.
-var (
-	stateKinds = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().inState })
-	txnKinds   = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().transactional })
-)
+// stateKinds lists the kinds that a State holds.
+var stateKinds = slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !k.properties().inState })
 
 // properties are the parts of a descriptor that do not depend on the record type.
 type properties struct{ inState, named, transactional, leaf, private bool }
@@ -370,21 +366,14 @@ func (t descriptor[T]) take(st *State, id string, value []byte) error {
 	return nil
 }
 
-func (t descriptor[T]) changeOf(r Record, v verb) (c change, ok bool, err error) {
-	own, ok := r.(T)
-	if !ok {
-		return change{}, false, nil
-	}
-	c, err = t.change(own, v)
-	return c, true, err
-}
+func (t descriptor[T]) changeOf(r Record, v verb) (change, error) { return t.change(r.(T), v) }
 
 // changeOf returns the transaction change that creates, updates or deletes a record of any kind, as
 // selected by v.
 func changeOf(r Record, v verb) (change, error) {
-	for _, k := range txnKinds {
-		if c, ok, err := k.changeOf(r, v); ok {
-			return c, err
+	for _, k := range kinds {
+		if k.describes(r) && k.properties().transactional {
+			return k.changeOf(r, v)
 		}
 	}
 	return change{}, fmt.Errorf("catalog: %T cannot be part of a transaction", r)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -48,12 +49,7 @@ func notFullGuard() guard {
 
 // grows reports whether changes make the catalog larger.
 func grows(changes []change, p contentChanges) bool {
-	for _, c := range changes {
-		if c.grows {
-			return true
-		}
-	}
-	return len(p.written) > 0
+	return len(p.written) > 0 || slices.ContainsFunc(changes, func(c change) bool { return c.grows })
 }
 
 // LimitGrowth forbids the transaction to enlarge a record while the catalog is full. Such a
@@ -80,7 +76,8 @@ func sizeOf(r Record) int {
 	return size
 }
 
-// find returns the state's record with the same ID as r, or nil if there is none.
+// find returns the state's record with the same ID as r, or a nil pointer if there is none. It returns
+// r itself if a State does not hold that kind.
 func (st *State) find(r Record) Record {
 	if k := kindOfRecord(r); k != nil && k.properties().transactional {
 		return k.find(st, r)

@@ -83,18 +83,6 @@ func (x *Txn) Touch(r Record) *Txn {
 	return x
 }
 
-// Require makes the transaction fail if r has changed since it was read. Unlike Touch, it writes nothing, so
-// two transactions that require the same record do not conflict. The transaction must not change r afterwards.
-func (x *Txn) Require(r Record) *Txn {
-	c, err := changeOf(r, putting)
-	if err != nil {
-		x.err = cmp.Or(x.err, err)
-	} else if !x.covers(c.key) {
-		x.changes = append(x.changes, change{what: c.what, key: c.key, guards: c.guards[:1]})
-	}
-	return x
-}
-
 // Creates reports whether the transaction creates a record with the given kind and name, in any project.
 func (x *Txn) Creates(kind, name string) bool {
 	return slices.ContainsFunc(x.changes, func(c change) bool {
@@ -136,9 +124,7 @@ func (x *Txn) SealedBy(ctx context.Context, keyID string) *Txn {
 	if err == nil && c.GetSecretKeyId() != keyID {
 		err = fmt.Errorf("secret encryption key: %w", ErrConflict)
 	}
-	if err != nil && x.err == nil {
-		x.err = err
-	}
+	x.err = cmp.Or(x.err, err)
 	x.changes = append(x.changes, change{
 		what: "the cluster record", key: clusterKey,
 		guards: []guard{{key: clusterKey, revision: revision, refused: changed}},
@@ -156,7 +142,6 @@ func (x *Txn) WhileLost(serverID string, revision int64) *Txn {
 	if x.covers(lease) {
 		return x
 	}
-	conflict := func(*mvccpb.KeyValue) error { return ErrConflict }
 	x.changes = append(x.changes, change{what: "server " + serverID, key: lease, guards: []guard{
 		{key: lease, refused: conflict},
 		{key: servers.key(serverID), revision: revision, refused: conflict},
@@ -215,14 +200,10 @@ func (x *Txn) add(r Record, v verb) *Txn {
 	}
 	c, err := changeOf(r, v)
 	x.changes = slices.DeleteFunc(x.changes, func(other change) bool { return other.touch && other.key == c.key })
-	for _, other := range x.changes {
-		if err == nil && other.key == c.key {
-			err = fmt.Errorf("catalog: %s appears twice in one transaction", c.what)
-		}
+	if err == nil && x.covers(c.key) {
+		err = fmt.Errorf("catalog: %s appears twice in one transaction", c.what)
 	}
-	if err != nil && x.err == nil {
-		x.err = err
-	}
+	x.err = cmp.Or(x.err, err)
 	x.changes = append(x.changes, c)
 	return x
 }
