@@ -15,7 +15,10 @@
 //	tokens/<id>                a Token
 //	receipts/<caller>/<hash>   the Receipt of an API request
 //	events/<id>                an Event
+//	audit/<id>                 an Event of the audit log
 //	secrets/<name>             bytes
+//	content/<checksum>         cloud-init data, and under content-of/ the references to it
+//	serial                     written by serialized transactions
 //
 // View watches only state/. Data that no loop depends on is stored outside that prefix, so changing
 // it wakes no loop. A non-voting server may watch only the records that concern it, which a voter's

@@ -58,15 +58,10 @@ const (
 
 func serverLinks(s *argonv1.Server) []string {
 	links := []string{nameLink(s.GetMeta())}
-	if isEtcdMember(s) {
+	if record.IsEtcdMember(s) {
 		links = append(links, linkEtcdMember)
 	}
 	return links
-}
-
-// isEtcdMember reports whether a server is a voter or a learner.
-func isEtcdMember(s *argonv1.Server) bool {
-	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 func imageLinks(i *catalogv1.Image) []string {
@@ -108,12 +103,10 @@ func volumeLinks(v *catalogv1.Volume) []string {
 	switch {
 	case slices.ContainsFunc(v.GetReplicas(), (*argonv1.Replica).GetMoving):
 		links = append(links, moving)
-	case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
-		return r.GetState() != argonv1.ReplicaState_REPLICA_STATE_IN_SYNC
-	}):
+	case slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool { return !record.InSync(r) }):
 		links = append(links, unsettled)
 	}
-	if v.GetScrub().GetRequested() > v.GetScrub().GetFinished() {
+	if record.ScrubPending(v) {
 		links = append(links, toBeScrubbed)
 	}
 	return links

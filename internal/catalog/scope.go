@@ -402,7 +402,7 @@ func isGlobalRecord(st *State, r Ref, record proto.Message) bool {
 func always[T any](*State, string, T) bool { return true }
 
 func isVoterLease(st *State, serverID string, _ *argonv1.Lease) bool {
-	return isEtcdMember(st.Servers.Get(serverID))
+	return record.IsEtcdMember(st.Servers.Get(serverID))
 }
 
 func publishesPorts(_ *State, _ string, m *catalogv1.Machine) bool {

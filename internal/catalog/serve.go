@@ -247,19 +247,11 @@ func (v *View) Include(ctx context.Context, volumeID string) (release func(), er
 		v.mu.Unlock()
 		v.requestProgress(0)
 	}
-	for {
-		st, advanced := v.now()
-		if st != nil && (st.ScopeServerID == "" || st.Volumes.Has(volumeID)) {
-			return release, nil
-		}
-		v.requestProgress(0)
-		select {
-		case <-advanced:
-		case <-ctx.Done():
-			release()
-			return nil, fmt.Errorf("catalog: wait for volume %s: %w", volumeID, ctx.Err())
-		}
+	if err := v.awaitState(ctx, func(st *State) bool { return st.ScopeServerID == "" || st.Volumes.Has(volumeID) }); err != nil {
+		release()
+		return nil, fmt.Errorf("catalog: wait for volume %s: %w", volumeID, err)
 	}
+	return release, nil
 }
 
 // included returns the IDs of the volumes requested with Include.

@@ -67,24 +67,17 @@ func (v *View) HoldWhole(ctx context.Context) (release func(), err error) {
 	v.mu.Lock()
 	v.whole++
 	v.mu.Unlock()
-	release = func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
-		v.whole--
+	if err := v.awaitState(ctx, func(st *State) bool { return st.ScopeServerID == "" }); err != nil {
+		v.releaseWhole()
+		return nil, fmt.Errorf("catalog: wait for the complete catalog to load: %w", err)
 	}
-	for {
-		st, advanced := v.now()
-		if st != nil && st.ScopeServerID == "" {
-			return release, nil
-		}
-		v.requestProgress(0)
-		select {
-		case <-advanced:
-		case <-ctx.Done():
-			release()
-			return nil, fmt.Errorf("catalog: wait for the complete catalog to load: %w", ctx.Err())
-		}
-	}
+	return v.releaseWhole, nil
+}
+
+func (v *View) releaseWhole() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.whole--
 }
 
 // KeepWhole prevents a view that holds the full catalog from becoming a partial view until release
@@ -97,11 +90,7 @@ func (v *View) KeepWhole() (release func(), ok bool) {
 		return func() {}, false
 	}
 	v.whole++
-	return func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
-		v.whole--
-	}, true
+	return v.releaseWhole, true
 }
 
 // needsAll reports whether the view should hold the full catalog.

@@ -81,7 +81,6 @@ func (t descriptor[T]) nameKey(name string) string { return nameKey(t.kind, name
 
 func nameKey(kind, name string) string { return namesPrefix + kind + "/" + name }
 
-// decode decodes a record from its etcd key-value pair.
 func (t descriptor[T]) decode(kv *mvccpb.KeyValue) (T, error) {
 	r := t.newRecord()
 	if err := proto.Unmarshal(kv.Value, r); err != nil {

@@ -54,6 +54,22 @@ func (v *View) waitFor(ctx context.Context, revision, wanted int64) error {
 	}
 }
 
+// awaitState requests updates until the view has a state for which ready returns true.
+func (v *View) awaitState(ctx context.Context, ready func(*State) bool) error {
+	for {
+		st, advanced := v.now()
+		if st != nil && ready(st) {
+			return nil
+		}
+		v.requestProgress(0)
+		select {
+		case <-advanced:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
 // addWaiter registers a waiter, or returns nil if the view already has the revision.
 func (v *View) addWaiter(revision int64) *revisionWaiter {
 	v.mu.Lock()

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math/bits"
 	"net/netip"
+	"slices"
 )
 
 // ErrExhausted indicates that no address or subnet is free.
@@ -112,12 +113,7 @@ func UniqueLocal(seed string) netip.Prefix {
 // Overlapping returns the index of the first subnet in the list that overlaps p, or -1 if none
 // does.
 func Overlapping(p netip.Prefix, others []netip.Prefix) int {
-	for i, o := range others {
-		if p.Overlaps(o) {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(others, p.Overlaps)
 }
 
 // hosts returns the number of addresses available to machines in a subnet. IPv6 subnets are capped

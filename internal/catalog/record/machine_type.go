@@ -19,9 +19,6 @@ var (
 	versionedMachineType = regexp.MustCompile(`^pc-(?:i440fx|q35)-` + versionPattern + `$`)
 )
 
-// IsMachineVersion reports whether v has the form of a version, such as "10.0".
-func IsMachineVersion(v string) bool { return machineVersion.MatchString(v) }
-
 // MachineVersion returns the version of a machine type such as "pc-q35-10.0". It returns "" for the types of other
 // architectures, and for types specific to a distribution.
 func MachineVersion(machineType string) string {
@@ -59,7 +56,7 @@ func CommonMachineVersion(on *argonv1.Server, servers iter.Seq[*argonv1.Server])
 
 // IsSupportedVersion reports whether text is a machine version that is not older than OldestQEMU.
 func IsSupportedVersion(text string) bool {
-	return IsMachineVersion(text) && VersionRank(text) >= VersionRank(OldestQEMU)
+	return machineVersion.MatchString(text) && VersionRank(text) >= VersionRank(OldestQEMU)
 }
 
 // CanPin reports whether a server may pin a machine to a version. The version must not prevent a failover: another

@@ -27,8 +27,12 @@ func AcceptsData(s *argonv1.Server) bool {
 // Confined reports whether a server is restricted to changing its own records. That is the case if
 // it lacks the vote role and is not currently a voter or an etcd learner (docs/decisions/0053).
 func Confined(s *argonv1.Server) bool {
-	return LacksRole(s, RoleVote) && s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_VOTER &&
-		s.GetVoterRole() != argonv1.VoterRole_VOTER_ROLE_LEARNER
+	return LacksRole(s, RoleVote) && !IsEtcdMember(s)
+}
+
+// IsEtcdMember reports whether a server is a voter or a learner.
+func IsEtcdMember(s *argonv1.Server) bool {
+	return s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
 }
 
 // VotersWanted returns how many of the given number of servers should vote. The result is odd, because an

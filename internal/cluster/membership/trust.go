@@ -85,8 +85,7 @@ func (m *Manager) updateTrust(creds *pki.Credentials, c *argonv1.Cluster) error 
 // be alive, and those with lower server IDs must already have restarted.
 func mayRestart(st *catalog.State, self string) bool {
 	for id, s := range st.Servers.All() {
-		runs := s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_VOTER || s.GetVoterRole() == argonv1.VoterRole_VOTER_ROLE_LEARNER
-		if runs && id != self && (!st.Leases.Has(id) || id < self && !record.TrustsCAs(s, st.Cluster)) {
+		if record.IsEtcdMember(s) && id != self && (!st.Leases.Has(id) || id < self && !record.TrustsCAs(s, st.Cluster)) {
 			return false
 		}
 	}
