@@ -133,15 +133,9 @@ type Member struct {
 // Open loads the server's identity without starting anything. It fails if the data directory was
 // written by a newer version, is corrupt, or was set up with different ports.
 func Open(opts Options) (*Member, error) {
-	if opts.Heartbeat == 0 {
-		opts.Heartbeat = 100 * time.Millisecond
-	}
-	if opts.Election == 0 {
-		opts.Election = 500 * time.Millisecond
-	}
-	if opts.CatalogQuota == 0 {
-		opts.CatalogQuota = etcd.DefaultCatalogQuota
-	}
+	opts.Heartbeat = cmp.Or(opts.Heartbeat, 100*time.Millisecond)
+	opts.Election = cmp.Or(opts.Election, 500*time.Millisecond)
+	opts.CatalogQuota = cmp.Or(opts.CatalogQuota, etcd.DefaultCatalogQuota)
 	if opts.Now == nil {
 		opts.Now = time.Now
 	}
@@ -399,7 +393,7 @@ func (m *Member) open(ctx context.Context, p *etcd.Session, news <-chan struct{}
 		}
 		// After ErrConfined, the next attempt uses the typed RPCs for confined servers instead of the etcd API.
 		retry := catalog.Unavailable(err) || errors.Is(err, etcd.ErrConfined)
-		if err == nil || !retry && !errors.Is(err, context.DeadlineExceeded) && !chans.IsClosed(news) || ctx.Err() != nil {
+		if err == nil || !retry && !chans.IsClosed(news) || ctx.Err() != nil {
 			return err
 		}
 		if chans.IsClosed(news) {
@@ -526,47 +520,43 @@ func (m *Member) Server(ctx context.Context) (*argonv1.Server, error) {
 // ServerTLS returns the TLS configuration for this server's listeners. It requires TLS 1.3 and
 // accepts only client certificates of this cluster. It returns nil if the server is unconfigured.
 func (m *Member) ServerTLS(clients tls.ClientAuthType, protocols ...string) *tls.Config {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.creds == nil {
+	creds := m.credentials()
+	if creds == nil {
 		return nil
 	}
-	return m.creds.ServerTLS(clients, protocols)
+	return creds.ServerTLS(clients, protocols)
 }
 
 // KeyPin returns the base64 SHA-256 of this server's public key (RFC 7469, section 2.4). A tool
 // that does not have the cluster's CA certificate can use this value to verify the server. KeyPin
 // returns an empty string if the server is unconfigured.
 func (m *Member) KeyPin() string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.creds == nil {
+	creds := m.credentials()
+	if creds == nil {
 		return ""
 	}
-	sum := sha256.Sum256(m.creds.Bundle().Certificate.Leaf.RawSubjectPublicKeyInfo)
+	sum := sha256.Sum256(creds.Bundle().Certificate.Leaf.RawSubjectPublicKeyInfo)
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
 // ClientTLS returns the TLS configuration for connecting to the given server. It rejects any other
 // server at that address. It returns nil if this server is unconfigured.
 func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.creds == nil {
+	creds := m.credentials()
+	if creds == nil {
 		return nil
 	}
-	return m.creds.ClientTLS(serverID, protocols)
+	return creds.ClientTLS(serverID, protocols)
 }
 
 // PeerTLS returns the TLS configuration for both ends of a connection between servers. It accepts
 // only servers of the cluster that are not confined. It returns nil if this server is unconfigured.
 func (m *Member) PeerTLS() *tls.Config {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.creds == nil {
+	creds := m.credentials()
+	if creds == nil {
 		return nil
 	}
-	return m.creds.PeerTLS()
+	return creds.PeerTLS()
 }
 
 // Bundle returns the current credentials of a server that has joined a cluster.

@@ -165,10 +165,8 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		if p == 0 || p > 65535 {
 			return nil, fmt.Errorf("invalid port %d for server %q (want 1-65535)", p, s.GetMeta().GetName())
 		}
-		for _, other := range ports[:i] {
-			if p == other {
-				return nil, fmt.Errorf("duplicate port %d for server %q: choose another", p, s.GetMeta().GetName())
-			}
+		if slices.Contains(ports[:i], p) {
+			return nil, fmt.Errorf("duplicate port %d for server %q: choose another", p, s.GetMeta().GetName())
 		}
 	}
 	return &argonv1.Server{

@@ -90,9 +90,7 @@ func rejoinedRecord(former, now *argonv1.Server) *argonv1.Server {
 		return now
 	}
 	s := proto.CloneOf(former)
-	identity.SetAddress(s, now.GetAddress(), identity.Ports{
-		API: int(now.GetApiPort()), Data: int(now.GetDataPort()), Peer: int(now.GetPeerPort()), Etcd: int(now.GetEtcdPort()),
-	})
+	identity.SetAddress(s, now.GetAddress(), identity.EndpointOf(now).Ports)
 	s.Version, s.VoterRole, s.MemberId = now.GetVersion(), argonv1.VoterRole_VOTER_ROLE_CLIENT, 0
 	return s
 }

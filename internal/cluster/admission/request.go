@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -88,7 +89,7 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 
 // verify accepts a connection only if the peer is a server whose CA has the token's fingerprint.
 func (t Token) verify(state tls.ConnectionState) error {
-	i := indexFingerprint(state.PeerCertificates, t.Fingerprint)
+	i := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool { return pki.FingerprintOf(c) == t.Fingerprint })
 	if i < 0 {
 		return fmt.Errorf("%w: token and server belong to different clusters", errOtherCluster)
 	}
@@ -99,15 +100,6 @@ func (t Token) verify(state tls.ConnectionState) error {
 }
 
 var errOtherCluster = errors.New("token does not match the server's CA")
-
-func indexFingerprint(chain []*x509.Certificate, fingerprint [32]byte) int {
-	for i, cert := range chain {
-		if pki.FingerprintOf(cert) == fingerprint {
-			return i
-		}
-	}
-	return -1
-}
 
 // admissionError converts a failed admission request to a one-line error.
 func admissionError(address string, err error) error {

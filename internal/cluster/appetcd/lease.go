@@ -1,11 +1,11 @@
 package appetcd
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math"
 	"math/rand/v2"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -120,18 +120,11 @@ func (l *leaseServer) LeaseTimeToLive(
 	keys := res.Keys
 	res.Keys = nil
 	for _, key := range keys {
-		if inside, ok := cut(key, l.prefix); ok {
+		if inside, ok := bytes.CutPrefix(key, l.prefix); ok {
 			res.Keys = append(res.Keys, inside)
 		}
 	}
 	return res, nil
-}
-
-func cut(key, prefix []byte) ([]byte, bool) {
-	if len(key) < len(prefix) || !slices.Equal(key[:len(prefix)], prefix) {
-		return nil, false
-	}
-	return key[len(prefix):], true
 }
 
 func (l *leaseServer) LeaseLeases(ctx context.Context, _ *etcdserverpb.LeaseLeasesRequest) (*etcdserverpb.LeaseLeasesResponse, error) {

@@ -112,13 +112,11 @@ func (r *Renewer) Run(ctx context.Context, view *catalog.View) error {
 		if wait == 0 { // There is no view yet, so wait for the records to change.
 			wait = renewCheckInterval
 		}
-		t := time.NewTimer(min(wait, renewCheckInterval))
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-time.After(min(wait, renewCheckInterval)):
 		case <-ctx.Done():
 		}
-		t.Stop()
 	}
 	return nil
 }

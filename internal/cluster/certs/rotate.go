@@ -99,13 +99,11 @@ func (i *Issuer) RunCARotation(ctx context.Context, view *catalog.View) error {
 		if st := view.State(); st != nil && st.Cluster.GetCaRotation() != nil {
 			errLog.Report(ctx, i.stepCA(ctx, p, st))
 		}
-		t := time.NewTimer(caCheckInterval)
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-time.After(caCheckInterval):
 		case <-ctx.Done():
 		}
-		t.Stop()
 	}
 	return nil
 }

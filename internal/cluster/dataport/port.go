@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
@@ -87,10 +88,7 @@ func (d *Port) run(ctx context.Context, ln net.Listener) error {
 			return nil
 		case err != nil:
 			d.log.Warn("data port accept failed; retrying", "err", err)
-			select {
-			case <-time.After(100 * time.Millisecond): // The usual cause is too many open files.
-			case <-ctx.Done():
-			}
+			_ = backoff.Sleep(ctx, 100*time.Millisecond) // The usual cause is too many open files.
 			continue
 		}
 		pending := d.pending.Track(conn)

@@ -65,10 +65,6 @@ func (p *Session) TryOpenUntil(ctx context.Context, stop <-chan struct{}) error 
 	defer cancel()
 	ctx, end := loop.UntilClosed(ctx, stop)
 	defer end()
-	return p.tryOpen(ctx)
-}
-
-func (p *Session) tryOpen(ctx context.Context) error {
 	store, err := catalog.OpenConfinable(ctx, p.Client, p.remote)
 	if err != nil {
 		return err

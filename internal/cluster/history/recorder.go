@@ -11,6 +11,7 @@ import (
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -87,12 +88,7 @@ func (r *Recorder) Run(ctx context.Context) error {
 func (r *Recorder) awaitStep(ctx context.Context) bool {
 	spread := min(time.Duration(1+r.State().Servers.Len())*pushSpacing, FineStep-callTimeout)
 	offset := time.Duration(crc32.ChecksumIEEE([]byte(r.ServerID))) * time.Microsecond % spread
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(time.Until(time.Now().Truncate(FineStep).Add(FineStep + offset))):
-		return true
-	}
+	return backoff.Sleep(ctx, time.Until(time.Now().Truncate(FineStep).Add(FineStep+offset))) == nil
 }
 
 // sample pushes the usage of this server and its workloads at every step.

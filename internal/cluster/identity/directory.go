@@ -217,10 +217,7 @@ func NewServer(c *argonv1.Cluster, s *argonv1.Server) *Server {
 		ClusterID: c.GetId(), ClusterName: c.GetName(),
 		ServerID: s.GetMeta().GetId(), ServerName: s.GetMeta().GetName(),
 		Address: s.GetAddress(), DataAddress: s.GetDataAddress(),
-		Ports: Ports{
-			API: int(s.GetApiPort()), Data: int(s.GetDataPort()),
-			Peer: int(s.GetPeerPort()), Etcd: int(s.GetEtcdPort()),
-		},
+		Ports: EndpointOf(s).Ports,
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
@@ -26,7 +25,7 @@ const recountInterval = time.Hour
 func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 	return etcdTarget{
 		name: "the app etcd", view: view, quota: etcd.AppQuota,
-		client: func() *clientv3.Client { return p.Apps.Current() },
+		client: p.Apps.Current,
 		full: func(e *etcd.Server, _ *catalog.State) bool {
 			res, err := e.Embedded.Server.KV().Range(context.Background(), []byte(appetcd.FullKey), nil, mvcc.RangeOptions{})
 			return err == nil && len(res.KVs) > 0
@@ -73,7 +72,6 @@ func (r *Runner) enforceAppQuotas(ctx context.Context) {
 // the leader, or when the apps' usage is due to be recomputed from scratch.
 func (r *Runner) enforceWhileLeader(ctx context.Context, e *etcd.Server) error {
 	leads, cancel := context.WithTimeout(ctx, recountInterval)
-	defer cancel()
 	var looking sync.WaitGroup
 	defer looking.Wait()
 	defer cancel()

@@ -25,10 +25,8 @@ import (
 // members are chosen from the catalog's voters, by the same rules by which the voters are chosen.
 // Its membership changes only while the set of voters is stable.
 
-const (
-	// appEtcdPollInterval is the time between checks of whether the app etcd has started.
-	appEtcdPollInterval = time.Second
-)
+// appEtcdPollInterval is the time between checks of whether the app etcd has started.
+const appEtcdPollInterval = time.Second
 
 // AppMember returns a server's member of the app etcd, or nil if it has none.
 func AppMember(c *argonv1.Cluster, serverID string) *argonv1.AppEtcdMember {
@@ -69,15 +67,12 @@ func (m *Manager) AppClient(ctx context.Context, view *catalog.View) (*clientv3.
 				return nil, err
 			}
 		}
-		t := time.NewTimer(appEtcdPollInterval)
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-time.After(appEtcdPollInterval):
 		case <-ctx.Done():
-			t.Stop()
 			return nil, fmt.Errorf("wait for app etcd: %w", ctx.Err())
 		}
-		t.Stop()
 	}
 }
 

@@ -89,13 +89,11 @@ func (l *voterLeader) run(ctx context.Context) {
 			continue
 		}
 		_ = backoff.Sleep(ctx, time.Duration(l.view.State().Servers.Len())*passDelayPerServer)
-		t := time.NewTimer(voterTick)
 		select {
 		case <-changed:
-		case <-t.C:
+		case <-time.After(voterTick):
 		case <-ctx.Done():
 		}
-		t.Stop()
 	}
 }
 
@@ -125,7 +123,7 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 		grace: record.VoterGrace(st.Cluster.GetSettings()),
 	})
 	if step.kind == noStep {
-		return hasLearner(members), nil
+		return slices.ContainsFunc(members, func(m member) bool { return m.learner }), nil
 	}
 	err = l.execute(ctx, a, st, step)
 	if errors.Is(err, rpctypes.ErrMemberLearnerNotReady) || errors.Is(err, rpctypes.ErrUnhealthy) {
@@ -136,15 +134,6 @@ func (l *voterLeader) pass(ctx context.Context) (again bool, err error) {
 	}
 	l.manager.Log.Info("changed etcd membership", "step", step.String())
 	return true, nil
-}
-
-func hasLearner(members []member) bool {
-	for _, m := range members {
-		if m.learner {
-			return true
-		}
-	}
-	return false
 }
 
 // membersOf determines the server to which each etcd member belongs. A member that has started has

@@ -79,7 +79,7 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 	defer feed.Close()
 	for ctx.Err() == nil {
 		changed := view.Changed()
-		wait := time.Duration(-1)
+		retry := false
 		if st, changes := feed.Take(); st == nil && chans.IsClosed(p.Credentials.Removed.Done) {
 			return p.CheckMembership(nil)
 		} else if st != nil {
@@ -98,18 +98,18 @@ func (m *Manager) Run(ctx context.Context, view *catalog.View) error {
 			}
 			p.Credentials.Demoted.Store(record.Confined(own))
 			if trust.Report(ctx, m.followCAs(ctx, p, st)) {
-				wait = ownVoterRetry
+				retry = true
 			}
 			if moved.Report(ctx, m.updateRecord(ctx, p, st.Servers.Get(p.Identity.ServerID))) {
-				wait = ownVoterRetry
+				retry = true
 			}
 			if follow.Report(ctx, errors.Join(m.FollowCatalog(ctx, p, st), m.followAppEtcd(ctx, p, st))) {
-				wait = ownVoterRetry
+				retry = true
 			}
 			serversChanged = serversChanged && keep.Report(ctx, m.followVoters(p, st))
 		}
-		if wait >= 0 {
-			_ = backoff.Sleep(ctx, wait)
+		if retry {
+			_ = backoff.Sleep(ctx, ownVoterRetry)
 			continue
 		}
 		select {
@@ -138,7 +138,7 @@ func (m *Manager) UpdateRecord(ctx context.Context, p *etcd.Session) error {
 // updateRecord implements UpdateRecord. The "cached" argument is this server's record from the
 // view, or nil. If that record is up to date, updateRecord makes no request.
 func (m *Manager) updateRecord(ctx context.Context, p *etcd.Session, cached *argonv1.Server) error {
-	log, now := m.Log, p.Credentials.Bundle()
+	now := p.Credentials.Bundle()
 	is := &argonv1.Server{
 		Address: p.Identity.Address, CertificateExpires: timestamppb.New(now.Identity.Expires),
 		TrustedCas: m.trustedCAs(p), IssuingCa: pki.CAIDs([]*x509.Certificate{now.Signer})[0],
@@ -170,7 +170,7 @@ func (m *Manager) updateRecord(ctx context.Context, p *etcd.Session, cached *arg
 	if was == p.Identity.Address {
 		return nil
 	}
-	log.Info("published new server address", "was", was, "address", p.Identity.Address)
+	m.Log.Info("published new server address", "was", was, "address", p.Identity.Address)
 	return p.Store.Events.Append(ctx, &argonv1.Event{
 		Severity: argonv1.Severity_SEVERITY_INFO, Kind: "server", SubjectId: p.Identity.ServerID, ServerId: p.Identity.ServerID,
 		SubjectName: s.GetMeta().GetName(), Reason: "server-moved",

@@ -23,9 +23,7 @@ import (
 // ErrSuperseded is returned when the cluster was recovered without this server.
 var ErrSuperseded = errors.New("the cluster was recovered without this server")
 
-const (
-	successionHost = "succession"
-)
+const successionHost = "succession"
 
 // CertifySuccession signs a certificate that names the CA "next" as the successor of this CA.
 func (a *CA) CertifySuccession(next *CA, clusterID string, incarnation uint32, now time.Time) (*x509.Certificate, error) {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/google/renameio/v2"
@@ -89,11 +90,8 @@ func packCopy(head CopyHead, raw, path string) (err error) {
 	}
 	defer func() { err = errors.Join(err, out.Cleanup()) }()
 	sum := sha256.New()
-	both := io.MultiWriter(out, sum)
-	for _, r := range []io.Reader{bytes.NewReader([]byte(CopyMagic)), bytes.NewReader(append(line, '\n')), in} {
-		if _, err := io.Copy(both, r); err != nil {
-			return err
-		}
+	if _, err := io.Copy(io.MultiWriter(out, sum), io.MultiReader(strings.NewReader(CopyMagic+string(line)+"\n"), in)); err != nil {
+		return err
 	}
 	if _, err := out.Write(sum.Sum(nil)); err != nil {
 		return err
