@@ -196,13 +196,11 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		Note: storage.Notes(m.events, m.view), Log: s.Log,
 		Servers: func() int { return m.view.State().Servers.Len() }, // The view is loaded by the time a volume is attached.
 	}
-	files, err := s.openLocal(m)
-	if err != nil {
+	if m.local, err = s.openLocal(m); err != nil {
 		return nil, errors.Join(err, m.replicas.Close())
 	}
 	m.rbd = s.newRBD(m, meeting)
-	m.local = files
-	stores := volume.NewRegistry(store, files, m.rbd)
+	stores := volume.NewRegistry(store, m.local, m.rbd)
 	movable := &move.Attacher{Stores: stores, Catalog: store.Catalog, View: store.View, Note: store.Note}
 	restorable := &restore.Attacher{
 		Stores: movable, Catalog: storage.Records{Store: m.store}, View: store.View,

@@ -184,8 +184,8 @@ type server struct {
 	freezer *volumes.Freezer
 	// consoleCertificates holds the certificates for browsers.
 	consoleCertificates atomic.Pointer[frontend.Selection]
-	// The ready channel is closed once the components of a cluster member (memberParts) are
-	// available. The stopped channel is closed once they have stopped or failed to start.
+	// The ready channel is closed once the components of a cluster member are available.
+	// The stopped channel is closed once they have stopped or failed to start.
 	ready, stopped chan struct{}
 
 	mu    sync.Mutex

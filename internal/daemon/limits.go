@@ -33,9 +33,6 @@ func (s *server) newAPIServer(handler http.Handler) *http.Server {
 }
 
 func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limited bool) {
-	if len(state.PeerCertificates) == 0 {
-		return "", false
-	}
 	id, err := pki.PeerIdentity(state)
 	if err != nil || id.Kind != pki.KindServer {
 		return "", false

@@ -18,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/discovery"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/volume/disks"
 )
@@ -137,10 +138,8 @@ func (o *Options) await(ctx context.Context, try func() error) error {
 			o.Log.Warn("waiting to start", "for", err)
 			o.reportStatus(ctx, false, "waiting: "+lastReason)
 		}
-		select {
-		case <-time.After(awaitPause):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := backoff.Sleep(ctx, awaitPause); err != nil {
+			return err
 		}
 	}
 }

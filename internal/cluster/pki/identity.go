@@ -99,4 +99,5 @@ func RequireVoteRole(state tls.ConnectionState) error {
 	return nil
 }
 
+// ErrPeerConfined is returned by RequireVoteRole.
 var ErrPeerConfined = errors.New("the server does not have the vote role")

@@ -1,6 +1,6 @@
 // Package secret encrypts and decrypts the secrets stored in the catalog, and manages the
-// encryption keys in a server's data directory. Package rpc decides who may set a secret, and
-// package daemon decides who receives one.
+// encryption keys in a server's data directory. Package resource/secrets implements the operations on
+// secrets, and package agent/secrets decrypts them for workloads.
 //
 // Every server with the vote role has the current encryption key. The catalog stores only the key's
 // ID, so a copy of the catalog reveals no secrets. A value that was encrypted with an earlier key
