@@ -79,12 +79,17 @@ type Store struct {
 // Create initializes the catalog of a new cluster and sets c.SchemaVersion. It returns ErrExists if
 // a catalog already exists.
 func Create(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster) (*Store, error) {
+	return CreateConfinable(ctx, cli, c, nil)
+}
+
+// CreateConfinable is like Create, for a server whose roles can change. See OpenConfinable.
+func CreateConfinable(ctx context.Context, cli *clientv3.Client, c *argonv1.Cluster, confined func() Remote) (*Store, error) {
 	c.SchemaVersion = uint32(SchemaVersion)
 	value, err := proto.Marshal(c)
 	if err != nil {
 		return nil, fmt.Errorf("catalog: encode cluster record: %w", err)
 	}
-	s := NewStore(cli)
+	s := newStore(etcd{Client: cli, confined: confined})
 	s.etcd.settings.Store(proto.CloneOf(c.GetSettings())) // A long lease extends the timeouts from the start.
 	res, err := s.etcd.Txn(ctx, []clientv3.Cmp{absent(schemaKey)}, []clientv3.Op{
 		clientv3.OpPut(schemaKey, strconv.Itoa(SchemaVersion)),

@@ -138,6 +138,20 @@ func TestVoteRoleChange(t *testing.T) {
 	c.checkWritable()
 }
 
+// TestFirstServerCanBeConfined checks that the store of the server that created the cluster stops
+// using etcd directly once that server loses the vote role.
+func TestFirstServerCanBeConfined(t *testing.T) {
+	t.Parallel()
+	m := newTestCluster(t).server().member
+	_, err := m.Init(t.Context(), &argonv1.InitRequest{ServerName: "s1", ClusterName: "test"})
+	mustSucceed(t, err)
+	m.credentials().Demoted.Store(true)
+	err = m.Store().Servers.Create(t.Context(), &argonv1.Server{Meta: &argonv1.Meta{Name: "other"}})
+	if err == nil || !strings.Contains(err.Error(), "can only update existing records") {
+		t.Errorf("create a record: got %v, want the refusal of a confined store", err)
+	}
+}
+
 // TestNewServerIsNotRefused checks that a voter with a stale view does not mistake a newly joined
 // server for a removed one.
 func TestNewServerIsNotRefused(t *testing.T) {

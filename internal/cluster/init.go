@@ -111,7 +111,7 @@ func initCatalog(ctx context.Context, p *etcd.Session, caKey crypto.Signer, serv
 	if err != nil {
 		return nil, err
 	}
-	store, err := catalog.Create(ctx, p.Client, p.Cluster)
+	store, err := p.CreateCatalog(ctx)
 	if err != nil {
 		return nil, err
 	}

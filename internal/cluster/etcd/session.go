@@ -59,6 +59,11 @@ const openTimeout = 5 * time.Second
 
 const OpenRetryInterval = 100 * time.Millisecond
 
+// CreateCatalog initializes the catalog of the new cluster p.Cluster.
+func (p *Session) CreateCatalog(ctx context.Context) (*catalog.Store, error) {
+	return catalog.CreateConfinable(ctx, p.Client, p.Cluster, p.remote)
+}
+
 // TryOpenUntil makes one attempt to open the catalog. It returns early if stop is closed.
 func (p *Session) TryOpenUntil(ctx context.Context, stop <-chan struct{}) error {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
