@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	_ "go.etcd.io/etcd/server/v3/embed"
 
@@ -267,4 +268,13 @@ func BenchmarkTook(b *testing.B) {
 		v.Took(volume.OpWrite, time.Since(submitted))
 	}
 	b.ReportAllocs()
+}
+
+// A server can be scraped before it has read the catalog, and a panic in a collector ends the daemon.
+func TestProtectionBeforeTheCatalogIsLoaded(t *testing.T) {
+	out := make(chan prometheus.Metric, 1)
+	Protection{State: func() *catalog.State { return nil }, Read: func() map[string]faulttolerance.Stats { return nil }}.Collect(out)
+	if len(out) > 0 {
+		t.Errorf("exported %v without a catalog", (<-out).Desc())
+	}
 }

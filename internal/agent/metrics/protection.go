@@ -34,7 +34,11 @@ func (Protection) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (p Protection) Collect(out chan<- prometheus.Metric) {
-	streams, st := p.Read(), p.State()
+	st := p.State()
+	if st == nil {
+		return
+	}
+	streams := p.Read()
 	for m := range st.MachinesOn(p.ServerID) {
 		if !record.FaultTolerant(m.GetSpec()) || m.GetAssignment().GetServerId() != p.ServerID {
 			continue
