@@ -275,13 +275,7 @@ func (rc *Reconciler) setReady(ctx context.Context, id string, ready bool) error
 		c.Ready, c.CopiedBytes, c.CheckedBytes = ready, 0, 0
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
-	if err != nil {
-		return fmt.Errorf("save the image copy's state in the catalog: %w", err)
-	}
-	return nil
+	return reconcile.UpdateError("save the image copy's state in the catalog", err)
 }
 
 func (rc *Reconciler) recheckImage(ctx context.Context, id string) error {
@@ -327,11 +321,5 @@ func (rc *Reconciler) Request(ctx context.Context, imageID string) error {
 		i.Copies = append(i.Copies, &argonv1.ImageCopy{ServerId: rc.ServerID})
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
-	if err != nil {
-		return fmt.Errorf("request a copy of the image for this server: %w", err)
-	}
-	return nil
+	return reconcile.UpdateError("request a copy of the image for this server", err)
 }

@@ -13,7 +13,6 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
 
@@ -139,11 +138,5 @@ func (rc *Reconciler) reportTarget(ctx context.Context, machineID string, target
 		m.FailoverTarget = next
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
-	if err != nil {
-		return fmt.Errorf("report the prepared images: %w", err)
-	}
-	return nil
+	return reconcile.UpdateError("report the prepared images", err)
 }

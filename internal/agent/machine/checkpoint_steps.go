@@ -164,11 +164,8 @@ func (cp *checkpoints) beginCheckpoint(ctx context.Context, c *catalogv1.Checkpo
 		c.Machine.Status, c.Machine.FailoverTarget = nil, nil
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrStale
-	}
 	if err != nil {
-		return nil, fmt.Errorf("mark the checkpoint as started in the catalog: %w", err)
+		return nil, reconcile.UpdateError("mark the checkpoint as started in the catalog", err)
 	}
 	return now, nil
 }

@@ -226,13 +226,10 @@ func (hp *hotplug) recordDevices(
 		}
 		return change(now)
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrStale
+	if err != nil {
+		return nil, reconcile.UpdateError("save the devices of machine "+m.GetMeta().GetName()+" in the catalog", err)
 	}
-	if err != nil && !errors.Is(err, reconcile.ErrStale) {
-		return nil, fmt.Errorf("save the devices of machine %s in the catalog: %w", m.GetMeta().GetName(), err)
-	}
-	return now, err
+	return now, nil
 }
 
 // plugDisk hot-plugs a disk if its volume is ready on this server.

@@ -3,7 +3,6 @@ package machine
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -189,11 +188,8 @@ func (l *launcher) recordStarting(
 		observation{state: stateStarting}.apply(m, l.ServerID, l.Now())
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrStale
-	}
 	if err != nil {
-		return nil, fmt.Errorf("mark the machine as starting in the catalog: %w", err)
+		return nil, reconcile.UpdateError("mark the machine as starting in the catalog", err)
 	}
 	return record.AsStarted(m), nil
 }

@@ -281,11 +281,8 @@ func (rc *Reconciler) report(ctx context.Context, seen *catalogv1.Machine, serve
 		}
 		return nil
 	})
-	if errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
 	if err != nil {
-		return fmt.Errorf("report machine state %v: %w", o.state, err)
+		return reconcile.UpdateError(fmt.Sprintf("report machine state %v", o.state), err)
 	}
 	rc.Emit(ctx, statusEvent(m, old, serverName))
 	return nil

@@ -267,11 +267,8 @@ func (mg *migrations) recordFailure(ctx context.Context, m *catalogv1.Machine, w
 		workload.EndMigration(now.Assignment, source, mg.Now(), why)
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
 	if err != nil {
-		return fmt.Errorf("save the migration failure in the catalog: %w", err)
+		return reconcile.UpdateError("save the migration failure in the catalog", err)
 	}
 	mg.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_WARNING, "machine-migration-failed",
 		fmt.Sprintf("migration to %s failed: %s", mg.serverName(mig.GetToServerId()), why)))
@@ -375,13 +372,7 @@ func (mg *migrations) announceReceiver(ctx context.Context, m *catalogv1.Machine
 		mig.Phase = copying
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
-	if err != nil {
-		return fmt.Errorf("mark the migration's target guest as ready in the catalog: %w", err)
-	}
-	return nil
+	return reconcile.UpdateError("mark the migration's target guest as ready in the catalog", err)
 }
 
 // resumeGuest resumes a guest that a migration left paused.
@@ -433,13 +424,7 @@ func (mg *migrations) recordArrival(ctx context.Context, m *catalogv1.Machine, a
 		last.Resumed = timestamppb.New(at)
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
-	if err != nil {
-		return fmt.Errorf("save the guest's resume time in the catalog: %w", err)
-	}
-	return nil
+	return reconcile.UpdateError("save the guest's resume time in the catalog", err)
 }
 
 const (

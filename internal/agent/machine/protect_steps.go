@@ -13,7 +13,6 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
-	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/splice"
@@ -137,11 +136,8 @@ func (pr *protector) change(ctx context.Context, m *catalogv1.Machine, edit func
 		edit(now)
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrStale
-	}
 	if err != nil {
-		return nil, fmt.Errorf("update the machine's standby in the catalog: %w", err)
+		return nil, reconcile.UpdateError("update the machine's standby in the catalog", err)
 	}
 	return now, nil
 }

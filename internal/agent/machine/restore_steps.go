@@ -180,11 +180,8 @@ func (cp *checkpoints) refuse(ctx context.Context, m *catalogv1.Machine, why err
 		}
 		return nil
 	})
-	if errors.Is(err, reconcile.ErrStale) || errors.Is(err, catalog.ErrNotFound) {
-		return reconcile.ErrStale
-	}
 	if err != nil {
-		return fmt.Errorf("save the resume failure in the catalog: %w", err)
+		return reconcile.UpdateError("save the resume failure in the catalog", err)
 	}
 	cp.Emit(ctx, record.MachineEvent(m, argonv1.Severity_SEVERITY_ERROR, "machine-not-resumed", fmt.Sprintf("%v: %s", why, what)))
 	return nil

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -56,6 +57,18 @@ func (env *Env) Emit(ctx context.Context, e *argonv1.Event) {
 // ErrStale means that a record changed after a decision was based on it. It is not a failure: the
 // decision is made again once the view shows the change.
 var ErrStale = errors.New("catalog record changed concurrently")
+
+// UpdateError converts the error of a catalog update to the result of a job. It returns ErrStale if the
+// record has changed or was deleted, and adds the operation to any other error.
+func UpdateError(operation string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, ErrStale), errors.Is(err, catalog.ErrNotFound):
+		return ErrStale
+	}
+	return fmt.Errorf("%s: %w", operation, err)
+}
 
 // WriteContext returns a context for a catalog write that has a timeout but ignores cancellation. A
 // write may appear in the view before its response arrives. The next pass then cancels the job that
