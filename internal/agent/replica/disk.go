@@ -198,14 +198,13 @@ func (p *Pass) planDiskChoice(disks *placement.Disks, v *catalogv1.Volume, r *ar
 		return // the leader places another replica elsewhere
 	}
 	p.plan.Add(replicaJob(v, r), reconcile.Job{Step: "choose disk", Run: func(ctx context.Context) error {
-		_, err := p.rc.updateReplica(ctx, v, r.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
+		return p.rc.updateReplica(ctx, v, r.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 			if !record.AwaitsDisk(r) {
 				return reconcile.ErrStale
 			}
 			r.Disk = name
 			return nil
 		})
-		return err
 	}})
 }
 

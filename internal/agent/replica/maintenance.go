@@ -128,7 +128,7 @@ func (p *Pass) planReplicaMaintenance(v *catalogv1.Volume, r *argonv1.Replica) {
 }
 
 func (rc *Reconciler) requestScrub(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
-	_, err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, _ *argonv1.Replica) error {
+	err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, _ *argonv1.Replica) error {
 		record.RequestScrub(v)
 		return nil
 	})
@@ -166,7 +166,7 @@ func (rc *Reconciler) copyBase(ctx context.Context, v *catalogv1.Volume, replica
 }
 
 func (rc *Reconciler) recordFlattened(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
-	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 		if !r.GetBased() {
 			return reconcile.ErrStale
 		}

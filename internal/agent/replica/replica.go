@@ -227,7 +227,7 @@ func (rc *Reconciler) createReplica(ctx context.Context, v *catalogv1.Volume, r 
 func (rc *Reconciler) recordCreated(ctx context.Context, v *catalogv1.Volume, req device.ReplicaSpec, made device.CreateResult) error {
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
-	_, err := rc.updateReplica(bounded, v, req.ReplicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(bounded, v, req.ReplicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		if r.GetState() != argonv1.ReplicaState_REPLICA_STATE_CREATING || req.Base != nil && !proto.Equal(req.Base, v.GetBase()) {
 			return reconcile.ErrStale
 		}
@@ -257,7 +257,7 @@ func (rc *Reconciler) recordCreated(ctx context.Context, v *catalogv1.Volume, re
 // recorded.
 func (rc *Reconciler) recordCreateFailure(ctx context.Context, v *catalogv1.Volume, replicaID uint32, why string) {
 	why = fieldlimit.Truncate(why)
-	_, err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(ctx, v, replicaID, func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 		if r.GetReason() == why {
 			return reconcile.ErrStale
 		}
@@ -280,7 +280,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *catalogv1.Volume, miss
 	const why = "missing from its server's disk and will be rebuilt"
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
-	_, err := rc.updateReplica(bounded, v, missing.GetId(), func(v *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(bounded, v, missing.GetId(), func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		other := slices.ContainsFunc(record.InSyncSet(v), func(o *argonv1.Replica) bool { return o != r && !record.Missing(o) })
 		if !record.InSync(r) || r.GetIncarnation() != missing.GetIncarnation() || v.GetAttachment() != nil || !other {
 			return reconcile.ErrStale
@@ -300,7 +300,7 @@ func (rc *Reconciler) markMissing(ctx context.Context, v *catalogv1.Volume, miss
 func (rc *Reconciler) toggleMissing(ctx context.Context, v *catalogv1.Volume, was *argonv1.Replica) error {
 	bounded, cancel := reconcile.WriteContext(ctx, rc.Store)
 	defer cancel()
-	_, err := rc.updateReplica(bounded, v, was.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(bounded, v, was.GetId(), func(_ *catalogv1.Volume, r *argonv1.Replica) error {
 		if !proto.Equal(r, was) {
 			return reconcile.ErrStale
 		}
@@ -328,7 +328,7 @@ func (rc *Reconciler) removeReplica(ctx context.Context, v *catalogv1.Volume, re
 
 // removeFromRecord removes a replica from the volume's record.
 func (rc *Reconciler) removeFromRecord(ctx context.Context, v *catalogv1.Volume, replicaID uint32) error {
-	_, err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
+	err := rc.updateReplica(ctx, v, replicaID, func(v *catalogv1.Volume, r *argonv1.Replica) error {
 		if !record.BeingRemoved(r) {
 			return reconcile.ErrStale
 		}
@@ -344,8 +344,8 @@ func (rc *Reconciler) removeFromRecord(ctx context.Context, v *catalogv1.Volume,
 // updateReplica changes this server's replica in the volume's record.
 func (rc *Reconciler) updateReplica(
 	ctx context.Context, v *catalogv1.Volume, replicaID uint32, change func(*catalogv1.Volume, *argonv1.Replica) error,
-) (*catalogv1.Volume, error) {
-	v, err := rc.Store.Volumes.Update(ctx, v.GetMeta().GetId(), func(v *catalogv1.Volume) error {
+) error {
+	_, err := rc.Store.Volumes.Update(ctx, v.GetMeta().GetId(), func(v *catalogv1.Volume) error {
 		for _, r := range v.GetReplicas() {
 			if r.GetId() == replicaID && r.GetServerId() == rc.ServerID {
 				return change(v, r)
@@ -354,7 +354,7 @@ func (rc *Reconciler) updateReplica(
 		return reconcile.ErrStale
 	})
 	if errors.Is(err, catalog.ErrNotFound) {
-		return nil, reconcile.ErrStale
+		return reconcile.ErrStale
 	}
-	return v, err
+	return err
 }
