@@ -421,8 +421,8 @@ func (cp *checkpoints) commitCheckpoint(
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
 	err := cp.change(bounded, c, func(c *catalogv1.Checkpoint, now *catalogv1.Machine) error {
-		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID || !reconcile.AssignedTo(now, cp.ServerID) ||
-			now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() {
+		if c.GetState() != cpTaking || c.GetServerId() != cp.ServerID ||
+			!reconcile.AssignedAt(now, cp.ServerID, m.GetAssignment().GetEpoch()) {
 			return reconcile.ErrStale
 		}
 		c.State, c.Taken, c.Pause = cpReady, timestamppb.New(t.stopped), durationpb.New(t.pause)

@@ -81,7 +81,7 @@ func (rc *Reconciler) recordTaskResult(ctx context.Context, m *catalogv1.Machine
 	end := &argonv1.TaskResult{Code: int32(exitCode(g)), Description: g.handle.ExitReason(), Time: timestamppb.New(rc.Now())}
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
+		if !reconcile.AssignedAt(m, rc.ServerID, epoch) || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}
 		m.InstanceOf.Result, m.Run.Desired = end, argonv1.DesiredState_DESIRED_STATE_STOPPED

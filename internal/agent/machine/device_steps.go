@@ -220,7 +220,7 @@ func (hp *hotplug) recordDevices(
 	ctx, cancel := reconcile.WriteContext(ctx, hp.Store)
 	defer cancel()
 	now, err := hp.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
-		if !reconcile.AssignedTo(now, hp.ServerID) || now.GetAssignment().GetEpoch() != m.GetAssignment().GetEpoch() ||
+		if !reconcile.AssignedAt(now, hp.ServerID, m.GetAssignment().GetEpoch()) ||
 			now.GetAssignment().GetMigration() != nil || now.GetRun().GetResume() != nil {
 			return reconcile.ErrStale
 		}

@@ -244,7 +244,7 @@ func nextForMachine(m *catalogv1.Machine, serverID string, seen machineSeen, all
 // nextForGuest returns the next step for one guest. The order of the cases matters: a guest that
 // must not run here is killed before anything else is considered.
 func nextForGuest(m *catalogv1.Machine, serverID string, g guestSeen, disks disksSeen, allowed bool, now time.Time) machineStep {
-	current := reconcile.AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == g.epoch
+	current := reconcile.AssignedAt(m, serverID, g.epoch)
 	awaited := isMigrationTarget(m, serverID, g) && disks.endReason == ""
 	switch {
 	case g.exited && current && record.ToSuspend(m) && m.GetRun().GetResume() == nil:

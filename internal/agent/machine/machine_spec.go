@@ -179,7 +179,7 @@ func (l *launcher) recordStarting(
 	ctx context.Context, id string, epoch uint64, hardware func(*catalogv1.Machine) *argonv1.Hardware,
 ) (*catalogv1.Machine, error) {
 	m, err := l.Store.Machines.Update(ctx, id, func(m *catalogv1.Machine) error {
-		if !reconcile.AssignedTo(m, l.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
+		if !reconcile.AssignedAt(m, l.ServerID, epoch) || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}
 		m.Assignment.ActiveHardware = hardware(m)

@@ -270,7 +270,7 @@ func (rc *Reconciler) differs(o observation, m *catalogv1.Machine, now time.Time
 func (rc *Reconciler) report(ctx context.Context, seen *catalogv1.Machine, serverName string, o observation) error {
 	var old *catalogv1.MachineStatus
 	m, err := rc.Store.Machines.Update(ctx, seen.GetMeta().GetId(), func(m *catalogv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != seen.GetAssignment().GetEpoch() ||
+		if !reconcile.AssignedAt(m, rc.ServerID, seen.GetAssignment().GetEpoch()) ||
 			desiredHere(rc.View.State().Cluster, m) != record.DesiredHere(seen) ||
 			!proto.Equal(m.GetStatus(), seen.GetStatus()) {
 			return reconcile.ErrStale

@@ -63,7 +63,7 @@ func (mon *monitor) watch(ctx context.Context, g *guest) {
 // desired state becomes stopped, because whoever shut it down does not want it restarted. A guest
 // that crashed is restarted with increasing backoff.
 func (rc *Reconciler) reap(ctx context.Context, m *catalogv1.Machine, g *guest, allowed bool) error {
-	unrequested := reconcile.AssignedTo(m, rc.ServerID) && m.GetAssignment().GetEpoch() == g.epoch &&
+	unrequested := reconcile.AssignedAt(m, rc.ServerID, g.epoch) &&
 		record.ToRunHere(m) && g.stop.pressedAt.IsZero() && !g.killed
 	var crash string
 	switch last := rc.table.statusOf(g); {
@@ -136,7 +136,7 @@ func stopsAfterCrash(m *catalogv1.Machine, last hypervisor.Status) bool {
 func (rc *Reconciler) recordStop(ctx context.Context, m *catalogv1.Machine, why *argonv1.Event) error {
 	epoch := m.GetAssignment().GetEpoch()
 	_, err := rc.Store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
-		if !reconcile.AssignedTo(m, rc.ServerID) || m.GetAssignment().GetEpoch() != epoch || !record.ToRunHere(m) {
+		if !reconcile.AssignedAt(m, rc.ServerID, epoch) || !record.ToRunHere(m) {
 			return reconcile.ErrStale
 		}
 		m.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED

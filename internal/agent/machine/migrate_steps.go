@@ -199,7 +199,7 @@ func (mg *migrations) handOver(ctx context.Context, m *catalogv1.Machine, report
 // the machine's latest record (the first argument) with the record on which the current step was
 // based (the second argument).
 func (mg *migrations) stillCurrent(now, decided *catalogv1.Machine) bool {
-	return reconcile.AssignedTo(now, mg.ServerID) && now.GetAssignment().GetEpoch() == decided.GetAssignment().GetEpoch() &&
+	return reconcile.AssignedAt(now, mg.ServerID, decided.GetAssignment().GetEpoch()) &&
 		now.GetAssignment().GetMigration() != nil &&
 		now.GetAssignment().GetMigration().GetId() == decided.GetAssignment().GetMigration().GetId()
 }

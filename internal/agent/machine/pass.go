@@ -66,7 +66,7 @@ func (p *Pass) currentGuests() map[string]bool {
 	for id, local := range p.rc.table.machines {
 		m := p.plan.State.Machines.Get(id)
 		for epoch := range local.guests {
-			stays := reconcile.AssignedTo(m, p.rc.ServerID) && m.GetAssignment().GetEpoch() == epoch
+			stays := reconcile.AssignedAt(m, p.rc.ServerID, epoch)
 			if before, ok := current[id]; ok {
 				stays = stays && before
 			}

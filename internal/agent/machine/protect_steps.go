@@ -65,7 +65,7 @@ func (p *Pass) observeRecords() {
 	for id, local := range t.protections {
 		m := p.plan.State.Machines.Get(id)
 		r := commit.Record{
-			Owner: reconcile.AssignedTo(m, t.ServerID) && m.GetAssignment().GetEpoch() == local.epoch,
+			Owner: reconcile.AssignedAt(m, t.ServerID, local.epoch),
 			Named: record.StandbyServer(m) != "" && record.StandbyOf(m).GetId() == local.standbyID,
 		}
 		if local.session != nil && !local.ended {

@@ -148,7 +148,7 @@ func (cp *checkpoints) rollDisksBack(ctx context.Context, m *catalogv1.Machine, 
 // stillCurrent reports whether the machine's assignment and resume request are unchanged. It
 // compares the machine's latest record (the first argument) with the earlier record m.
 func (cp *checkpoints) stillCurrent(now, m *catalogv1.Machine) bool {
-	return reconcile.AssignedTo(now, cp.ServerID) && now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() && record.ToRun(now) &&
+	return reconcile.AssignedAt(now, cp.ServerID, m.GetAssignment().GetEpoch()) && record.ToRun(now) &&
 		now.GetRun().GetResume() != nil && now.GetRun().GetResume().GetCheckpointId() == m.GetRun().GetResume().GetCheckpointId()
 }
 
@@ -247,8 +247,7 @@ func (cp *checkpoints) consume(ctx context.Context, m *catalogv1.Machine, c *cat
 	for {
 		bounded, cancel := reconcile.WriteContext(ctx, cp.Store)
 		_, err := cp.Store.Machines.Update(bounded, m.GetMeta().GetId(), func(now *catalogv1.Machine) error {
-			if now.GetRun().GetResume() == nil && reconcile.AssignedTo(now, cp.ServerID) &&
-				now.GetAssignment().GetEpoch() == m.GetAssignment().GetEpoch() {
+			if now.GetRun().GetResume() == nil && reconcile.AssignedAt(now, cp.ServerID, m.GetAssignment().GetEpoch()) {
 				return catalog.ErrUnchanged // An earlier attempt with an unknown outcome was committed.
 			}
 			if !cp.stillCurrent(now, m) {

@@ -7,6 +7,11 @@ func AssignedTo(m *catalogv1.Machine, serverID string) bool {
 	return m != nil && m.GetAssignment().GetServerId() == serverID && serverID != ""
 }
 
+// AssignedAt reports whether a machine is assigned to the server with the given epoch.
+func AssignedAt(m *catalogv1.Machine, serverID string, epoch uint64) bool {
+	return AssignedTo(m, serverID) && m.GetAssignment().GetEpoch() == epoch
+}
+
 // MigratesTo reports whether a machine is migrating to the server.
 func MigratesTo(m *catalogv1.Machine, serverID string) bool {
 	return m.GetAssignment().GetMigration().GetToServerId() == serverID && serverID != ""
