@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/shutdown"
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -67,11 +69,6 @@ type Gate interface {
 	Allowed(revision int64) bool
 }
 
-const (
-	// defaultTick is the default for Options.Tick.
-	defaultTick = time.Second
-)
-
 // Agent runs the reconcilers of one server. Its methods are safe for concurrent use.
 type Agent struct {
 	Options
@@ -85,9 +82,7 @@ type Agent struct {
 
 // New returns an agent. Call Run to start it.
 func New(o Options) *Agent {
-	if o.Tick == 0 {
-		o.Tick = defaultTick
-	}
+	o.Tick = cmp.Or(o.Tick, time.Second)
 	if o.Passed == nil {
 		o.Passed = func(time.Duration) {}
 	}
@@ -168,10 +163,8 @@ func (a *Agent) discover(ctx context.Context) error {
 			return nil
 		}
 		a.Log.Error("failed to scan local state; retrying", "err", err)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(a.Tick):
+		if err := backoff.Sleep(ctx, a.Tick); err != nil {
+			return err
 		}
 	}
 }

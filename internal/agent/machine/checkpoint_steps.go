@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
@@ -140,10 +141,8 @@ func (cp *checkpoints) takeCheckpoint(ctx context.Context, c *catalogv1.Checkpoi
 func (cp *checkpoints) resumeGuest(ctx context.Context, g *guest, after guestPause) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointStepTimeout)
 	defer cancel()
-	select {
-	case <-g.handle.Done():
+	if chans.IsClosed(g.handle.Done()) {
 		return nil
-	default:
 	}
 	if err := g.resume(ctx, after); err != nil {
 		return fmt.Errorf("resume guest: %w", err)
@@ -291,10 +290,8 @@ func (cp *checkpoints) connectMemory(ctx context.Context, c *catalogv1.Checkpoin
 		}
 		// The volume may be in use briefly, for a repair or by another machine that is resuming
 		// from it.
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, reconcile.StaleRetryDelay) != nil {
 			return nil, fmt.Errorf("attach memory volume: %w", err)
-		case <-time.After(reconcile.StaleRetryDelay):
 		}
 	}
 }

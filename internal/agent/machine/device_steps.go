@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -178,10 +179,7 @@ func (g *guest) devices(ctx context.Context) (hypervisor.Devices, error) {
 }
 
 func (hp *hotplug) volumeName(id string) string {
-	if v := hp.View.State().Volumes.Get(id); v != nil {
-		return v.GetMeta().GetName()
-	}
-	return id
+	return cmp.Or(hp.View.State().Volumes.Get(id).GetMeta().GetName(), id)
 }
 
 // matchDevices updates the machine's record by removing the devices that are not present in the

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
@@ -57,10 +59,8 @@ func (p *Pass) planMigration(id string, m *catalogv1.Machine, local *machine) {
 
 func (p *Pass) observeMigration(key string, m *catalogv1.Machine, local *machine) migrationSeen {
 	to, g := m.GetAssignment().GetMigration().GetToServerId(), local.guests[m.GetAssignment().GetEpoch()]
-	seen := migrationSeen{target: to, targetAlive: p.plan.State.Leases.Get(to) != nil}
-	if s := p.plan.State.Servers.Get(to); s != nil {
-		seen.target = s.GetMeta().GetName()
-	}
+	target := cmp.Or(p.plan.State.Servers.Get(to).GetMeta().GetName(), to)
+	seen := migrationSeen{target: target, targetAlive: p.plan.State.Leases.Get(to) != nil}
 	if id := m.GetAssignment().GetMigration().GetId(); id != local.migration {
 		local.migration, local.orderedAt = id, p.plan.Now
 	}
@@ -187,10 +187,8 @@ func (mg *migrations) handOver(ctx context.Context, m *catalogv1.Machine, report
 		}
 		mg.Log.Warn("migration handover outcome unknown; machine stays paused until the catalog responds",
 			"machine", m.GetMeta().GetName(), "err", err)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(handOverPause):
+		if err := backoff.Sleep(ctx, handOverPause); err != nil {
+			return err
 		}
 	}
 }
@@ -206,10 +204,7 @@ func (mg *migrations) stillCurrent(now, decided *catalogv1.Machine) bool {
 
 // serverName returns a server's name, or its ID if the server is unknown.
 func (mg *migrations) serverName(id string) string {
-	if s := mg.View.State().Servers.Get(id); s != nil {
-		return s.GetMeta().GetName()
-	}
-	return id
+	return cmp.Or(mg.View.State().Servers.Get(id).GetMeta().GetName(), id)
 }
 
 // abort ends a migration and leaves the guest on this server. It first removes the migration from
@@ -289,9 +284,7 @@ func (mg *migrations) reportProgress(ctx context.Context, m *catalogv1.Machine) 
 			case <-ctx.Done():
 				return
 			}
-			select {
-			case <-time.After(transferProgressInterval):
-			case <-ctx.Done():
+			if backoff.Sleep(ctx, transferProgressInterval) != nil {
 				return
 			}
 		}

@@ -47,11 +47,8 @@ func (rc *Reconciler) findAcceleration(ctx context.Context, server *argonv1.Serv
 		return fmt.Errorf("save the server's hardware acceleration in the catalog: %w", err)
 	}
 	if last, _ := rc.probed(); probe.Reason != "" && probe.Reason != last.Reason {
-		rc.emitOnce(ctx, &argonv1.Event{
-			Severity: argonv1.Severity_SEVERITY_WARNING, Kind: "server", SubjectId: rc.ServerID, SubjectName: server.GetMeta().GetName(),
-			Reason:  "acceleration-fallback",
-			Message: fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason),
-		})
+		rc.emitOnce(ctx, record.ServerEvent(server, argonv1.Severity_SEVERITY_WARNING, "acceleration-fallback",
+			fmt.Sprintf("guests fall back to %s, which is slow: %s", probe.Acceleration, probe.Reason)))
 	}
 	// Storing the probe's result must be the job's last action. Once the result is stored, the next
 	// reconcile pass no longer plans this job and cancels the job's context.

@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -270,10 +271,8 @@ func (cp *checkpoints) consume(ctx context.Context, m *catalogv1.Machine, c *cat
 			cp.launcher.cleanUp(g)
 			return errors.Join(reconcile.ErrStale, killed)
 		}
-		select {
-		case <-ctx.Done(): // A later pass finds the guest and reads the outcome from the record.
-			return err
-		case <-time.After(reconcile.StaleRetryDelay):
+		if backoff.Sleep(ctx, reconcile.StaleRetryDelay) != nil {
+			return err // A later pass finds the guest and reads the outcome from the record.
 		}
 	}
 }

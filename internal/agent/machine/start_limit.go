@@ -2,6 +2,7 @@ package machine
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -48,10 +49,7 @@ func (p *Pass) planStarts() {
 			begun = append(begun, local.lastStart)
 		}
 	}
-	waiting := make([]string, 0, len(p.starts))
-	for id := range p.starts {
-		waiting = append(waiting, id)
-	}
+	waiting := slices.Collect(maps.Keys(p.starts))
 	priority := func(id string) int { return record.Priority(p.plan.State.Machines.Get(id)) }
 	for _, id := range admitStarts(waiting, priority, begun, p.rc.startLimit, p.plan.Now) {
 		p.rc.table.machines[id].lastStart = p.plan.Now

@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	device "github.com/argon-cluster/argon/internal/volume"
 )
@@ -195,12 +196,9 @@ func (rc *Reconciler) runThrottled(ctx context.Context, step func() (more bool, 
 		if err != nil || !more {
 			return err
 		}
-		pause := time.NewTimer(min(max(rc.Now().Sub(started), minThrottlePause), maxThrottlePause))
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
-			return ctx.Err()
+		pause := min(max(rc.Now().Sub(started), minThrottlePause), maxThrottlePause)
+		if err := backoff.Sleep(ctx, pause); err != nil {
+			return err
 		}
 	}
 }

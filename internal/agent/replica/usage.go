@@ -173,25 +173,18 @@ func fillOf(u *argonv1.Usage, keep uint64, before fill) fill {
 
 // fillEvent returns the event for a change of fill level, or nil if none is needed.
 func fillEvent(s *argonv1.Server, disk string, before, now fill, free string) *argonv1.Event {
-	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
+	const advice = "remove snapshots or volumes, or add disk space"
 	switch {
 	case now == before || now == fillOK && before == fillUnknown:
-		return nil
 	case now == fillFull:
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "disk-full"
-		e.Message = fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; "+
-			"remove snapshots or volumes, or add disk space",
-			disk, free)
+		return record.ServerEvent(s, argonv1.Severity_SEVERITY_ERROR, "disk-full",
+			fmt.Sprintf("disk %s is almost full (%s free) and writes will block soon; %s", disk, free, advice))
 	case now == fillLow && before != fillFull:
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_WARNING, "disk-low"
-		e.Message = fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; "+
-			"remove snapshots or volumes, or add disk space",
-			disk, free)
+		return record.ServerEvent(s, argonv1.Severity_SEVERITY_WARNING, "disk-low",
+			fmt.Sprintf("disk %s has %s free, less than its reserve, and gets no new replicas; %s", disk, free, advice))
 	case now == fillOK:
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_INFO, "disk-space-recovered"
-		e.Message = fmt.Sprintf("disk %s has %s free again", disk, free)
-	default:
-		return nil
+		return record.ServerEvent(s, argonv1.Severity_SEVERITY_INFO, "disk-space-recovered",
+			fmt.Sprintf("disk %s has %s free again", disk, free))
 	}
-	return e
+	return nil
 }

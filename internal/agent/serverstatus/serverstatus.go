@@ -152,16 +152,13 @@ func resourcesDiffer(capacity, a, b *argonv1.Resources) bool {
 // directoryEvent returns the event for a data directory that has filled up or has free space again,
 // or nil if neither happened.
 func directoryEvent(s *argonv1.Server, was, is string) *argonv1.Event {
-	e := &argonv1.Event{Kind: "server", SubjectId: s.GetMeta().GetId(), SubjectName: s.GetMeta().GetName()}
 	switch {
 	case was == "" && is != "":
-		e.Severity, e.Reason = argonv1.Severity_SEVERITY_ERROR, "directory-full"
-		e.Message = is + ": the catalog is using its reserved space; free some disk space"
+		return record.ServerEvent(s, argonv1.Severity_SEVERITY_ERROR, "directory-full",
+			is+": the catalog is using its reserved space; free some disk space")
 	case was != "" && is == "":
-		e.Severity, e.Reason, e.Message = argonv1.Severity_SEVERITY_INFO, "directory-space-recovered",
-			"the data directory's file system has free space again"
-	default:
-		return nil
+		return record.ServerEvent(s, argonv1.Severity_SEVERITY_INFO, "directory-space-recovered",
+			"the data directory's file system has free space again")
 	}
-	return e
+	return nil
 }
