@@ -59,7 +59,7 @@ func (s *Services) openAPITunnel(ctx context.Context, conn net.Conn) net.Conn {
 	if err != nil {
 		return nil
 	}
-	address := apiAddress(s.view.State(), req.URL.Hostname(), req.URL.Port())
+	address := apiAddress(s.o.View.State(), req.URL.Hostname(), req.URL.Port())
 	if req.Method != http.MethodConnect || address == "" {
 		_, _ = io.WriteString(conn, "HTTP/1.1 403 Only the API port of a server is allowed\r\nConnection: close\r\n\r\n")
 		return nil

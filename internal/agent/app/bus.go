@@ -42,10 +42,10 @@ func mountArgon(to *containerdriver.Service, path string) error {
 // accounts yields the list of NATS accounts, and yields it again whenever it changes.
 func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
-		feed := s.view.Feed()
+		feed := s.o.View.Feed()
 		defer feed.Close()
 		for last := []string(nil); ctx.Err() == nil; {
-			changed := s.view.Changed()
+			changed := s.o.View.Changed()
 			st, changes := feed.Take()
 			if affectsApps(changes) {
 				list := appplan.Accounts(st)

@@ -36,11 +36,11 @@ func (s *Services) renewCertificate(ctx context.Context, dir, instanceID string)
 }
 
 func (s *Services) signAtVoter(ctx context.Context, instanceID string, publicKey []byte) (signed credential.Signed, err error) {
-	err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
-		ctx, cancel := s.view.WithTimeout(ctx, signTimeout)
+	err = peer.TryVoters(s.o.View.State(), func(voter *argonv1.Server) error {
+		ctx, cancel := s.o.View.WithTimeout(ctx, signTimeout)
 		defer cancel()
 		req := &peerv1.SignAppCertificateRequest{MachineId: instanceID, PublicKey: publicKey}
-		res, err := s.peers.PeerAt(voter).SignAppCertificate(ctx, req)
+		res, err := s.o.Peers.PeerAt(voter).SignAppCertificate(ctx, req)
 		if err == nil {
 			signed = credential.Signed{Certificate: res.GetCertificate(), CA: res.GetCaCertificate()}
 		}
@@ -60,12 +60,12 @@ func (s *Services) SignCertificate(instanceID string, publicKey []byte) (credent
 
 // caFor returns the app CA, and the identity of an instance according to the catalog.
 func (s *Services) caFor(instanceID string) (*credential.CA, credential.Owner, error) {
-	st := s.view.State()
+	st := s.o.View.State()
 	c := st.Machines.Get(instanceID)
 	if c.GetInstanceOf() == nil {
 		return nil, credential.Owner{}, fmt.Errorf("instance %s does not exist", instanceID)
 	}
-	seed, err := keyrotation.AppCASeed(s.keys, st.Cluster)
+	seed, err := keyrotation.AppCASeed(s.o.Keys, st.Cluster)
 	if err != nil {
 		return nil, credential.Owner{}, fmt.Errorf("load app CA: %w", err)
 	}

@@ -26,12 +26,12 @@ const revalidatePause = time.Second
 func (s *Services) newMesh(o Options) *bus.Mesh {
 	return bus.NewMesh(bus.MeshOptions{
 		ServerID: o.ServerID, ClusterID: o.ClusterID, Address: o.Address, TLS: o.PeerTLS, AppEtcd: o.Etcd, Log: o.Log,
-		AllowPeer: func(state tls.ConnectionState) error { return allowRoute(s.view.State(), state) },
+		AllowPeer: func(state tls.ConnectionState) error { return allowRoute(s.o.View.State(), state) },
 		Confined:  s.isConfined,
 		Pending:   o.Pending,
 		DialVoter: func(ctx context.Context) (conn net.Conn, err error) {
-			err = peer.TryVoters(s.view.State(), func(voter *argonv1.Server) error {
-				tunnel, err := s.peers.DialData(ctx, voter.GetMeta().GetId(), bus.ALPN)
+			err = peer.TryVoters(s.o.View.State(), func(voter *argonv1.Server) error {
+				tunnel, err := s.o.Peers.DialData(ctx, voter.GetMeta().GetId(), bus.ALPN)
 				if err == nil {
 					conn = tunnel
 				}
@@ -45,7 +45,7 @@ func (s *Services) newMesh(o Options) *bus.Mesh {
 // isConfined reports whether this server's catalog record or its certificate marks the server as
 // confined. The record and the certificate disagree briefly after the server's roles change.
 func (s *Services) isConfined() bool {
-	return s.hasConfinedCertificate() || record.Confined(s.view.State().Servers.Get(s.serverID))
+	return s.o.HasConfinedCertificate() || record.Confined(s.o.View.State().Servers.Get(s.o.ServerID))
 }
 
 // allowRoute rejects a removed or confined server as a peer of the NATS mesh.
@@ -60,9 +60,9 @@ func allowRoute(st *catalog.State, state tls.ConnectionState) error {
 // Run closes NATS routes when a server is removed or becomes confined.
 func (s *Services) Run(ctx context.Context) error {
 	for {
-		changed := s.view.ChangedAmong(catalog.KindServer)
+		changed := s.o.View.ChangedAmong(catalog.KindServer)
 		if err := s.messages.Revalidate(); err != nil {
-			s.log.Warn("stopped the nats-server; its clients will reconnect", "err", err)
+			s.o.Log.Warn("stopped the nats-server; its clients will reconnect", "err", err)
 		}
 		select {
 		case <-changed:
@@ -77,10 +77,10 @@ func (s *Services) Run(ctx context.Context) error {
 // ServeTunnel serves a NATS connection that a confined server tunnels for a container.
 func (s *Services) ServeTunnel(ctx context.Context, conn net.Conn, serverID string) error {
 	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, instanceID string) (string, <-chan struct{}) {
-		changed := s.view.ChangedAmong(catalog.KindMachine)
-		account := appplan.AccountOn(s.view.State(), instanceID, serverID)
-		if account == "" && s.view.Sync(ctx) == nil { // the assignment may be newer than the view
-			account = appplan.AccountOn(s.view.State(), instanceID, serverID)
+		changed := s.o.View.ChangedAmong(catalog.KindMachine)
+		account := appplan.AccountOn(s.o.View.State(), instanceID, serverID)
+		if account == "" && s.o.View.Sync(ctx) == nil { // the assignment may be newer than the view
+			account = appplan.AccountOn(s.o.View.State(), instanceID, serverID)
 		}
 		return account, changed
 	})

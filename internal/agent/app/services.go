@@ -50,24 +50,16 @@ type Options struct {
 
 // Services provides the cluster services to the app instances on this server.
 type Services struct {
-	serverID               string
-	view                   *catalog.View
-	peers                  *peer.Clients
-	keys                   *secret.Keys
-	clusterServices        *services.Server
-	messages               *bus.Mesh
-	shareUsage             shareUsage
-	hasConfinedCertificate func() bool
-	log                    *slog.Logger
+	o               Options
+	clusterServices *services.Server
+	messages        *bus.Mesh
+	shareUsage      shareUsage
 }
 
 // NewServices returns Services. The caller must call Run and, at the end, Close.
 func NewServices(o Options) *Services {
 	lease := func() time.Duration { return record.Lease(o.View.State().Cluster.GetSettings()) }
-	s := &Services{
-		serverID: o.ServerID, view: o.View, peers: o.Peers, keys: o.Keys, hasConfinedCertificate: o.HasConfinedCertificate,
-		clusterServices: &services.Server{AppEtcd: o.Etcd, Lease: lease, Log: o.Log}, log: o.Log,
-	}
+	s := &Services{o: o, clusterServices: &services.Server{AppEtcd: o.Etcd, Lease: lease, Log: o.Log}}
 	s.messages = s.newMesh(o)
 	return s
 }
@@ -77,7 +69,7 @@ func (s *Services) Close() { s.messages.Close() }
 
 // ServeInstance provides the cluster services to an app instance, on sockets in its container.
 func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string) (containerdriver.Service, error) {
-	st := s.view.State()
+	st := s.o.View.State()
 	c := st.Machines.Get(instanceID)
 	if c.GetInstanceOf() == nil {
 		return containerdriver.Service{}, fmt.Errorf("unknown instance %s", instanceID)
@@ -117,7 +109,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
-	log := s.log.With("app", who.App, "instance", who.Index)
+	log := s.o.Log.With("app", who.App, "instance", who.Index)
 	serving.Go(credential.Keep(ctx, dir, log, func(ctx context.Context) (time.Time, error) {
 		return s.renewCertificate(ctx, dir, instanceID)
 	}))

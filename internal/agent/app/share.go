@@ -76,17 +76,17 @@ func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *catalo
 			})
 		}
 	})
-	s.log.Debug("a file server disconnected", "share", name, "err", g.Wait())
+	s.o.Log.Debug("a file server disconnected", "share", name, "err", g.Wait())
 }
 
 // sendExports writes a file server's export to w, and writes it again whenever it changes.
 func (s *Services) sendExports(ctx context.Context, w io.Writer, instanceID string) error {
 	var last *share.Export
 	for out := json.NewEncoder(w); ; {
-		changed := s.view.ChangedAmong(catalog.KindMachine, catalog.KindServer)
-		st := s.view.State()
+		changed := s.o.View.ChangedAmong(catalog.KindMachine, catalog.KindServer)
+		st := s.o.View.State()
 		// Once the file server is assigned elsewhere, its record no longer describes this container.
-		if m := st.Machines.Get(instanceID); m.GetAssignment().GetServerId() == s.serverID {
+		if m := st.Machines.Get(instanceID); m.GetAssignment().GetServerId() == s.o.ServerID {
 			if e := sharerecord.Export(st, m); !reflect.DeepEqual(last, &e) {
 				if err := out.Encode(e); err != nil {
 					return err

@@ -21,16 +21,7 @@ import (
 )
 
 // Apps implements image.Apps.
-type Apps struct {
-	// dir holds one unpacked tree for each image; spool holds temporary files.
-	dir, spool string
-	// kernels lists the directories to search for a kernel for boot disks.
-	kernels []string
-	// settings returns the cluster's current settings.
-	settings func() *argonv1.Settings
-	// transport makes all requests to registries.
-	transport *fetch.Transport
-}
+type Apps struct{ o AppOptions }
 
 // AppOptions configures Apps.
 type AppOptions struct {
@@ -46,12 +37,11 @@ type AppOptions struct {
 
 // NewApps returns Apps, after removing the files of interrupted imports.
 func NewApps(o AppOptions) (Apps, error) {
-	images := Apps{dir: o.Dir, spool: o.Spool, kernels: o.Kernels, settings: o.Settings, transport: o.Transport}
-	left, err := filepath.Glob(filepath.Join(images.spool, treePrefix+"*"))
+	left, err := filepath.Glob(filepath.Join(o.Spool, treePrefix+"*"))
 	for _, dir := range left {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
-	return images, err
+	return Apps{o}, err
 }
 
 // treePrefix is the name prefix of the temporary directories that hold an unpacked image while a
@@ -63,7 +53,7 @@ func (p Apps) Disk(ctx context.Context, format image.Format, archive string, dis
 	return p.withScratchDir(func(dir string) (err error) {
 		var kernel bootdisk.Kernel
 		if format == image.AppDisk {
-			if kernel, err = bootdisk.FindKernel(p.kernels...); err != nil {
+			if kernel, err = bootdisk.FindKernel(p.o.Kernels...); err != nil {
 				return err
 			}
 		}
@@ -81,7 +71,7 @@ func (p Apps) Disk(ctx context.Context, format image.Format, archive string, dis
 // RestoreRoot implements image.Apps.
 func (p Apps) RestoreRoot(ctx context.Context, tar io.Reader, from image.Root, disk *os.File) (notes []string, _ error) {
 	err := p.withScratchDir(func(dir string) error {
-		limit, err := newUnpackLimit(p.settings(), dir)
+		limit, err := newUnpackLimit(p.o.Settings(), dir)
 		if err != nil {
 			return err
 		}
@@ -99,7 +89,7 @@ func (p Apps) withScratchDir(build func(dir string) error) error {
 	if os.Geteuid() != 0 {
 		return errors.New("this server does not run as root and cannot set the ownership of the image's files")
 	}
-	dir, err := os.MkdirTemp(p.spool, treePrefix)
+	dir, err := os.MkdirTemp(p.o.Spool, treePrefix)
 	if err != nil {
 		return fmt.Errorf("unpack image: %w", err)
 	}
@@ -113,7 +103,7 @@ func initConfigOf(c v1.Config) initconfig.Config {
 	}
 }
 
-func (p Apps) path(imageID string) string { return filepath.Join(p.dir, imageID) }
+func (p Apps) path(imageID string) string { return filepath.Join(p.o.Dir, imageID) }
 
 // Unpacked returns the root file system of a local image, and unpacks the image on first use. If id
 // is empty, it returns an empty directory tree. The empty tree is for containers that have no image
@@ -139,12 +129,12 @@ func (p Apps) Unpacked(ctx context.Context, images *image.Store, id string, prog
 
 // Pack implements image.Apps.
 func (p Apps) Pack(path, name string, wanted []argonv1.Architecture, w io.Writer) (image.AppInfo, error) {
-	limit, err := newUnpackLimit(p.settings(), p.spool)
+	limit, err := newUnpackLimit(p.o.Settings(), p.o.Spool)
 	if err != nil {
 		return image.AppInfo{}, err
 	}
 	found, err := writeAll(w, wanted, func(architecture string) (*rootfs.Image, error) {
-		return rootfs.Load(path, rootfs.LoadOptions{Architecture: architecture, Name: name, Spool: p.spool, MaxSpoolBytes: limit.bytes})
+		return rootfs.Load(path, rootfs.LoadOptions{Architecture: architecture, Name: name, Spool: p.o.Spool, MaxSpoolBytes: limit.bytes})
 	})
 	if err != nil {
 		return image.AppInfo{}, limit.explain(err)
@@ -182,9 +172,9 @@ func (p Apps) CheckLogin(ctx context.Context, host string, login image.Login) er
 }
 
 func (p Apps) registry(login image.Login) (r rootfs.Registry, err error) {
-	r = rootfs.Registry{Transport: p.transport, Login: login}
+	r = rootfs.Registry{Transport: p.o.Transport, Login: login}
 	if login.CAPEM != "" {
-		r.Transport, err = p.transport.WithCA(login.CAPEM)
+		r.Transport, err = p.o.Transport.WithCA(login.CAPEM)
 	}
 	return r, err
 }

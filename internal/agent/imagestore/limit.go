@@ -44,11 +44,11 @@ func (l unpackLimit) explain(err error) error {
 
 // unpackImage unpacks an image archive to dir within the limit.
 func (p Apps) unpackImage(ctx context.Context, archive, dir string, progress func(int64)) (rootfs.Tree, error) {
-	limit, err := newUnpackLimit(p.settings(), filepath.Dir(dir))
+	limit, err := newUnpackLimit(p.o.Settings(), filepath.Dir(dir))
 	if err != nil {
 		return rootfs.Tree{}, err
 	}
-	img, err := rootfs.Load(archive, rootfs.LoadOptions{Spool: p.spool, MaxSpoolBytes: limit.bytes})
+	img, err := rootfs.Load(archive, rootfs.LoadOptions{Spool: p.o.Spool, MaxSpoolBytes: limit.bytes})
 	if err != nil {
 		return rootfs.Tree{}, limit.explain(err)
 	}

@@ -19,7 +19,7 @@ func TestUnpackImageObeysSetting(t *testing.T) {
 	}
 	dir := filepath.Join(t.TempDir(), "image")
 	settings := &argonv1.Settings{MaxUnpackedImageBytes: 1 << 20}
-	apps := Apps{spool: t.TempDir(), settings: func() *argonv1.Settings { return settings }}
+	apps := Apps{AppOptions{Spool: t.TempDir(), Settings: func() *argonv1.Settings { return settings }}}
 	_, err := apps.unpackImage(t.Context(), files, dir, nil)
 	if !errors.Is(err, rootfs.ErrTooLarge) || !errors.Is(err, image.ErrUnpackLimit) || !strings.Contains(err.Error(), "max-unpacked-image setting") {
 		t.Errorf("got %v, want ErrTooLarge and the name of the setting", err)

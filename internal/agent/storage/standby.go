@@ -29,12 +29,12 @@ type standbyAttachment struct {
 
 // StandBy implements agentvolume.Driver.
 func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size int64) (agentvolume.Attachment, error) {
-	path := v.socket(volumeID)
+	path := v.o.Socket(volumeID)
 	ln, err := v.sockets.listen(ctx, path, machineID)
 	if err != nil {
 		return nil, err
 	}
-	shown := v.metrics.Open(volumeID)
+	shown := v.o.Metrics.Open(volumeID)
 	s := &standbyAttachment{
 		disk: diskOf(volumeID, path), device: standby.New(size), stats: shown, forget: v.cleanupFunc(ctx, path, shown),
 		ready: make(chan struct{}), done: make(chan struct{}),
@@ -44,7 +44,7 @@ func (v *Volumes) StandBy(ctx context.Context, volumeID, machineID string, size 
 	s.stopNBD = stop
 	s.nbd, err = nbd.Serve(serving, nbd.Options{
 		Listener: ln, Device: s.device, Export: volumeID, ObserveLatency: shown.Took, ObserveRead: shown.Read,
-		ObserveWrite: shown.Wrote, Log: v.log.With("volume", volumeID),
+		ObserveWrite: shown.Wrote, Log: v.o.Log.With("volume", volumeID),
 	})
 	if err != nil {
 		stop()

@@ -24,15 +24,8 @@ import (
 
 // Volumes attaches volumes on this server and serves them on Unix sockets.
 type Volumes struct {
-	stores volume.Attacher
-	socket func(volumeID string) string
-	// barrier synchronizes the volumes of a machine that are snapshotted together.
-	barrier *mirror.Barrier
+	o       Options
 	sockets *sockets
-	metrics *metrics.Volumes
-	// shuttingDown reports whether the daemon is shutting down.
-	shuttingDown func() bool
-	log          *slog.Logger
 }
 
 // Options configures Volumes.
@@ -55,15 +48,12 @@ type Options struct {
 
 // NewVolumes returns an implementation of agentvolume.Driver.
 func NewVolumes(o Options) *Volumes {
-	return &Volumes{
-		stores: o.Stores, barrier: o.Barrier, socket: o.Socket, metrics: o.Metrics, shuttingDown: o.ShuttingDown, log: o.Log,
-		sockets: &sockets{fdStore: o.FDStore, owner: o.Owner, log: o.Log},
-	}
+	return &Volumes{o: o, sockets: &sockets{fdStore: o.FDStore, owner: o.Owner, log: o.Log}}
 }
 
 // Attach implements agentvolume.Driver.
 func (v *Volumes) Attach(ctx context.Context, req agentvolume.AttachRequest) (agentvolume.Attachment, error) {
-	m, err := v.stores.Attach(ctx, req.AttachRequest)
+	m, err := v.o.Stores.Attach(ctx, req.AttachRequest)
 	if errors.Is(err, volume.ErrDeposed) {
 		return nil, fmt.Errorf("%w: %w", reconcile.ErrStale, err)
 	}
@@ -83,17 +73,17 @@ func (v *Volumes) Attach(ctx context.Context, req agentvolume.AttachRequest) (ag
 
 // serve serves an attachment on the volume's socket.
 func (v *Volumes) serve(ctx context.Context, m volume.Attachment, req agentvolume.AttachRequest) (*attachment, error) {
-	path := v.socket(req.VolumeID)
+	path := v.o.Socket(req.VolumeID)
 	ln, err := v.sockets.listen(ctx, path, req.MachineID)
 	if err != nil {
 		return nil, err
 	}
-	volumeMetrics := v.metrics.Open(req.VolumeID)
+	volumeMetrics := v.o.Metrics.Open(req.VolumeID)
 	disk := diskOf(req.VolumeID, path)
 	// Report I/O errors to the guest, unless the volume's store hides them. For a local volume, a
 	// retry would not help, because the only transient failure is a full disk.
 	disk.ReportErrors = !driver.ForStore(req.Store).MasksErrors
-	a, err := serveNBD(m, disk, disk.ReportErrors || req.ForInstance, ln, volumeMetrics, v.cleanupFunc(ctx, path, volumeMetrics), v.log)
+	a, err := serveNBD(m, disk, disk.ReportErrors || req.ForInstance, ln, volumeMetrics, v.cleanupFunc(ctx, path, volumeMetrics), v.o.Log)
 	if err != nil {
 		volumeMetrics.Close()
 	}
@@ -106,7 +96,7 @@ func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *m
 		volumeMetrics.Close()
 		// Keep the socket if the daemon is shutting down. The guest keeps running and reconnects to
 		// it.
-		if !v.shuttingDown() {
+		if !v.o.ShuttingDown() {
 			v.sockets.drop(context.WithoutCancel(ctx), path)
 		}
 	}
@@ -114,7 +104,7 @@ func (v *Volumes) cleanupFunc(ctx context.Context, path string, volumeMetrics *m
 
 // Sockets returns the IDs of the volumes that have a socket on this server.
 func (v *Volumes) Sockets() (ids []string) {
-	dir, suffix := filepath.Split(v.socket(""))
+	dir, suffix := filepath.Split(v.o.Socket(""))
 	entries, _ := os.ReadDir(dir) // A missing directory has no sockets.
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), suffix); ok {
@@ -135,7 +125,7 @@ func (v *Volumes) ReleaseSockets(ctx context.Context, view *catalog.View) error 
 			if st := view.State(); st.Volumes.Has(id) || len(slices.Collect(st.MachinesOf(id))) > 0 {
 				needed = append(needed, id)
 			} else {
-				v.sockets.drop(ctx, v.socket(id))
+				v.sockets.drop(ctx, v.o.Socket(id))
 			}
 		}
 		if inherited = needed; len(inherited) == 0 {
@@ -151,7 +141,7 @@ func (v *Volumes) ReleaseSockets(ctx context.Context, view *catalog.View) error 
 
 // JoinSnapshot implements agentvolume.Driver.
 func (v *Volumes) JoinSnapshot(ctx context.Context, group string, volumes int, stop func(context.Context) error) error {
-	return v.barrier.JoinSnapshot(ctx, group, volumes, stop)
+	return v.o.Barrier.JoinSnapshot(ctx, group, volumes, stop)
 }
 
 // Notes returns a function that records each volume.Note as an event for the operator.
