@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"strings"
 
 	"github.com/argon-cluster/argon/internal/host/proc"
@@ -26,12 +25,13 @@ type guest struct {
 	// screen is a context-aware mutex that serializes screenshots.
 	screen chan struct{}
 
-	monitor  *monitor
-	run      *runControl
-	console  *serial.Console
-	agent    *guestAgent
-	migrator *migrator
-	saver    *saver
+	monitor *monitor
+	run     *runControl
+	console *serial.Console
+	agent   *guestAgent
+	// The embedded components implement hypervisor.Migrator and hypervisor.Saver.
+	*migrator
+	*saver
 }
 
 // newGuest returns a guest for the QEMU process that mon is connected to. The caller must start the
@@ -113,32 +113,6 @@ func (g *guest) Pause(ctx context.Context) error { return g.run.Pause(ctx) }
 
 // Resume implements hypervisor.Guest.
 func (g *guest) Resume(ctx context.Context) error { return g.run.Resume(ctx) }
-
-// Send implements hypervisor.Migrator.
-func (g *guest) Send(ctx context.Context, conns []net.Conn, progress func(hypervisor.Transfer)) error {
-	return g.migrator.Send(ctx, conns, progress)
-}
-
-// Finish implements hypervisor.Migrator.
-func (g *guest) Finish(ctx context.Context) (hypervisor.Transfer, error) {
-	return g.migrator.Finish(ctx)
-}
-
-// StopSending implements hypervisor.Migrator.
-func (g *guest) StopSending(ctx context.Context) error { return g.migrator.StopSending(ctx) }
-
-// PrepareSave implements hypervisor.Saver.
-func (g *guest) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
-	return g.saver.PrepareSave(ctx)
-}
-
-// Save implements hypervisor.Saver.
-func (g *guest) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, error) {
-	return g.saver.Save(ctx, keepRunning)
-}
-
-// DropSave implements hypervisor.Saver.
-func (g *guest) DropSave(ctx context.Context) error { return g.saver.DropSave(ctx) }
 
 // logOutput logs the end of QEMU's output, which is deleted with the guest's directory. After an internal error, it
 // has KVM's registers.
