@@ -65,7 +65,7 @@ func (g *guest) ExitReason() string {
 // release closes the monitor connection and the temporary file for saved memory.
 func (g *guest) release() {
 	g.monitor.close()
-	g.saver.close()
+	g.saver.setSpool(nil)
 }
 
 // Reset implements hypervisor.Guest.

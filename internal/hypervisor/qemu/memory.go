@@ -7,7 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -46,18 +46,14 @@ type saver struct {
 	migrator *migrator
 	spoolDir string
 
-	mu sync.Mutex
 	// spool is the file that memory will be saved to. It is nil until PrepareSave.
-	spool *os.File
+	spool atomic.Pointer[os.File]
 }
 
-// close closes the spool file, if there is one.
-func (s *saver) close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.spool != nil {
-		_ = s.spool.Close()
-		s.spool = nil
+// setSpool replaces the spool file with f, which may be nil, and closes the previous file.
+func (s *saver) setSpool(f *os.File) {
+	if old := s.spool.Swap(f); old != nil {
+		_ = old.Close()
 	}
 }
 
@@ -84,18 +80,12 @@ func (s *saver) PrepareSave(ctx context.Context) (hypervisor.SaveMode, error) {
 	}
 	// Pass the file descriptor to QEMU now rather than in Save, to keep the guest's pause as short
 	// as possible.
-	s.mu.Lock()
-	spool := s.spool
-	s.mu.Unlock()
-	return hypervisor.SaveMode{Live: true}, s.monitor.passFD(ctx, spool, memoryStream)
+	return hypervisor.SaveMode{Live: true}, s.monitor.passFD(ctx, s.spool.Load(), memoryStream)
 }
 
 // DropSave implements hypervisor.Saver. It closes the spool file and QEMU's descriptor for it.
 func (s *saver) DropSave(ctx context.Context) error {
-	s.mu.Lock()
-	spool := s.spool
-	s.spool = nil
-	s.mu.Unlock()
+	spool := s.spool.Swap(nil)
 	if spool == nil {
 		return nil
 	}
@@ -126,22 +116,14 @@ func (s *saver) openSpool(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("reserve %d bytes for guest memory in %s: %w", spoolBytes, s.spoolDir, err), f.Close())
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.spool != nil {
-		_ = s.spool.Close()
-	}
-	s.spool = f
+	s.setSpool(f)
 	return nil
 }
 
 // Save implements hypervisor.Saver.
 func (s *saver) Save(ctx context.Context, keepRunning bool) (hypervisor.Saved, error) {
 	saved := hypervisor.Saved{Stopped: s.run.lastPause()}
-	s.mu.Lock()
-	spool := s.spool
-	s.spool = nil
-	s.mu.Unlock()
+	spool := s.spool.Swap(nil)
 	if spool == nil {
 		return saved, fmt.Errorf("guest %s: cannot save memory: the save was not prepared", s.monitor.id)
 	}
