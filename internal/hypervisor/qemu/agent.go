@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qga"
 )
@@ -227,13 +228,8 @@ func (g *guest) PowerDown(ctx context.Context) error {
 		}
 		return err
 	})
-	if err == nil {
+	if err == nil || chans.IsClosed(g.done) { // The guest may have shut down before its agent could respond.
 		return nil
-	}
-	select {
-	case <-g.done:
-		return nil // the guest has already shut down
-	default:
 	}
 	return g.PressPower(ctx)
 }

@@ -39,7 +39,7 @@ func (g *guest) MemoryInUse(ctx context.Context) (uint64, error) {
 			Available uint64 `json:"stat-available-memory"`
 		} `json:"stats"`
 	}
-	query := map[string]string{"path": "/machine/peripheral/" + balloonID, "property": "guest-stats"}
+	query := map[string]string{"path": peripherals + balloonID, "property": "guest-stats"}
 	err := g.monitor.executeWith(ctx, "qom-get", query, &reply)
 	stats := reply.Stats
 	if err != nil || time.Since(time.Unix(reply.Updated, 0)) > maxStatsAge || stats.Total == unreported {

@@ -123,7 +123,7 @@ func TestResize(t *testing.T) {
 
 func TestQEMUSupportsCPUModels(t *testing.T) {
 	newFixture(t)
-	known := strings.Fields(string(must1(exec.Command(DefaultBinary, "-cpu", "help").Output())))
+	known := strings.Fields(string(must1(exec.Command(x86Binary, "-cpu", "help").Output())))
 	for name := range record.ProcessorModels() {
 		if !slices.Contains(known, name) || !strings.HasPrefix(processor(hypervisor.Spec{Processor: hypervisor.Processor(name)}), name+",enforce") {
 			t.Errorf("CPU model %s is unknown to QEMU or not requested with enforce", name)

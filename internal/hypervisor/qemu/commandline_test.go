@@ -68,7 +68,7 @@ func TestCommandLine(t *testing.T) {
 
 // QEMU must recognize every CPU feature of every x86-64 microarchitecture level.
 func TestProcessors(t *testing.T) {
-	out, err := exec.Command(DefaultBinary, "-cpu", "help").Output()
+	out, err := exec.Command(x86Binary, "-cpu", "help").Output()
 	if err != nil {
 		t.Skip("needs QEMU: ", err)
 	}

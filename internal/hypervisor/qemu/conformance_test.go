@@ -57,7 +57,7 @@ func conforms(t *testing.T, m *argonv1.Model) {
 
 // migrationConnections returns the number of connections that a new machine gets with the installed QEMU.
 func migrationConnections(w *fixture) int {
-	installed := must1(version(w.t.Context(), DefaultBinary))
+	installed := must1(version(w.t.Context(), x86Binary))
 	h := &argonv1.Hardware{Revision: record.HardwareRevision}
 	status := &catalogv1.MachineStatus{MachineType: "pc-q35-" + installed}
 	return hardware.MigrationConnections(&catalogv1.Machine{Status: status, Assignment: &catalogv1.Assignment{ActiveHardware: h}})

@@ -56,11 +56,7 @@ func (mon *monitor) checkMigratable(ctx context.Context) error {
 
 // Devices implements hypervisor.Plugger.
 func (g *guest) Devices(ctx context.Context) (hypervisor.Devices, error) {
-	names, err := g.monitor.deviceIDs(ctx)
-	if err != nil {
-		return hypervisor.Devices{}, err
-	}
-	media, err := g.monitor.media(ctx, names)
+	names, media, err := g.monitor.devicesAndMedia(ctx)
 	if err != nil {
 		return hypervisor.Devices{}, err
 	}
@@ -95,11 +91,7 @@ func (g *guest) AddDisk(ctx context.Context, d hypervisor.Disk) error {
 	if err := capabilities.CheckDisk(d); err != nil {
 		return err
 	}
-	names, err := g.monitor.deviceIDs(ctx)
-	if err != nil {
-		return err
-	}
-	media, err := g.monitor.media(ctx, names)
+	names, media, err := g.monitor.devicesAndMedia(ctx)
 	if err != nil {
 		return err
 	}
@@ -153,11 +145,7 @@ func (g *guest) dropDisk(ctx context.Context, slot int) error {
 
 // RemoveDisk implements hypervisor.Plugger.
 func (g *guest) RemoveDisk(ctx context.Context, slot int) error {
-	names, err := g.monitor.deviceIDs(ctx)
-	if err != nil {
-		return err
-	}
-	media, err := g.monitor.media(ctx, names)
+	_, media, err := g.monitor.devicesAndMedia(ctx)
 	if err != nil {
 		return err
 	}

@@ -31,20 +31,16 @@ func screenFile(dir string) string    { return filepath.Join(dir, "screen") }
 func varsFile(dir string) string      { return filepath.Join(dir, "vars.fd") }
 func qemuLogPath(dir string) string   { return filepath.Join(dir, "qemu.log") }
 
-// openUntrusted opens a file in a guest's directory, which the guest may have tampered with. It
-// does not follow symlinks or block on a FIFO.
-func openUntrusted(path string, flags int) (*os.File, error) {
-	return nofollow.OpenFile(path, flags, 0)
-}
+// maxLogBytes limits how much is read from QEMU's log.
+const maxLogBytes = 16 << 20
 
-// maxReadBytes limits how much is read from a file in a guest's directory.
-const maxReadBytes = 16 << 20
-
-func readUntrusted(path string) ([]byte, error) {
-	f, err := openUntrusted(path, os.O_RDONLY)
+// readUntrusted reads at most limit bytes of a file in a guest's directory, which the guest may have
+// tampered with. It does not follow symlinks or block on a FIFO.
+func readUntrusted(path string, limit int64) ([]byte, error) {
+	f, err := nofollow.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, maxReadBytes))
+	return io.ReadAll(io.LimitReader(f, limit))
 }

@@ -47,10 +47,12 @@ func driveArgs(s hypervisor.Spec) (args []string) {
 	return args
 }
 
-// media returns a map from the block node name of each inserted CD or floppy to its drive.
-func (mon *monitor) media(ctx context.Context, names map[string]bool) (map[string]string, error) {
-	if !names[cdID] && !names[floppyID] {
-		return nil, nil
+// devicesAndMedia returns the result of deviceIDs, and a map from the block node name of each inserted
+// CD or floppy to its drive.
+func (mon *monitor) devicesAndMedia(ctx context.Context) (names map[string]bool, media map[string]string, err error) {
+	names, err = mon.deviceIDs(ctx)
+	if err != nil || !names[cdID] && !names[floppyID] {
+		return names, nil, err
 	}
 	var drives []struct {
 		Device   string `json:"qdev"`
@@ -59,15 +61,15 @@ func (mon *monitor) media(ctx context.Context, names map[string]bool) (map[strin
 		} `json:"inserted"`
 	}
 	if err := mon.executeWith(ctx, "query-block", nil, &drives); err != nil {
-		return nil, fmt.Errorf("query guest drives: %w", err)
+		return nil, nil, fmt.Errorf("query guest drives: %w", err)
 	}
-	media := map[string]string{}
+	media = map[string]string{}
 	for _, d := range drives {
 		if (d.Device == cdID || d.Device == floppyID) && d.Inserted.Node != "" {
 			media[d.Inserted.Node] = d.Device
 		}
 	}
-	return media, nil
+	return names, media, nil
 }
 
 // insert inserts a disk's node into its drive, which must be empty.

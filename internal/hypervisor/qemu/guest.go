@@ -118,7 +118,7 @@ func (g *guest) Resume(ctx context.Context) error { return g.run.Resume(ctx) }
 // has KVM's registers.
 func (g *guest) logOutput() {
 	const maxBytes = 4096
-	if output, _ := readUntrusted(qemuLogPath(g.dir)); len(output) > 0 {
+	if output, _ := readUntrusted(qemuLogPath(g.dir), maxLogBytes); len(output) > 0 {
 		end := output[max(0, len(output)-maxBytes):]
 		g.log.Warn("output of QEMU before the guest crashed", "guest", g.id, "output", string(end))
 	}

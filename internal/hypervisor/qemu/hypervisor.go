@@ -25,9 +25,6 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
 )
 
-// DefaultBinary is the QEMU executable for x86-64 guests.
-const DefaultBinary = "qemu-system-x86_64"
-
 // Options configures a Hypervisor.
 type Options struct {
 	// Binary overrides the QEMU executable for guests of the host's architecture.
@@ -231,7 +228,7 @@ const killTimeout = 10 * time.Second
 // withQEMULog prefixes err with the last line of QEMU's log, because err often says nothing more
 // than that QEMU exited.
 func withQEMULog(err error, log string) error {
-	data, rerr := readUntrusted(log)
+	data, rerr := readUntrusted(log, maxLogBytes)
 	if rerr != nil {
 		return err
 	}

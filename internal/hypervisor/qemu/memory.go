@@ -181,9 +181,6 @@ func (s *saver) cancelSave(ctx context.Context) error {
 	})
 }
 
-// cancelTimeout bounds how long QEMU may take to cancel a migration.
-const cancelTimeout = 10 * time.Second
-
 // spoolReader reads saved memory from the spool file, which QEMU may still be writing.
 type spoolReader struct {
 	ctx      context.Context

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
@@ -28,8 +29,8 @@ const (
 	maxBandwidth = 1 << 40
 	// migrationPollInterval is how often migration progress is polled.
 	migrationPollInterval = 100 * time.Millisecond
-	// stopSendingTimeout bounds how long QEMU may take to cancel a migration.
-	stopSendingTimeout = 10 * time.Second
+	// cancelTimeout bounds how long QEMU may take to cancel a migration.
+	cancelTimeout = 10 * time.Second
 )
 
 // sourceCaps and targetCaps are the migration capabilities enabled on each side.
@@ -145,7 +146,7 @@ func (mg *migrator) Send(ctx context.Context, conns []net.Conn, progress func(hy
 	if err == nil {
 		return nil
 	}
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer cancel()
 	return errors.Join(err, mg.StopSending(bounded))
 }
@@ -216,7 +217,7 @@ func (mg *migrator) startPaused(ctx context.Context, start func() error) error {
 	}
 	// Resume the guest, unless the migration has already reached the switchover (its final
 	// transfer), during which the guest must stay paused.
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopSendingTimeout)
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer cancel()
 	if now, serr := mg.run.Status(bounded); serr != nil || now.State == hypervisor.Paused {
 		err = errors.Join(err, serr, mg.run.resumeUnless(bounded, hypervisor.Switchover))
@@ -253,10 +254,8 @@ func (mg *migrator) awaitFinalized(ctx context.Context) (hypervisor.Transfer, er
 			}
 			return m.transfer(), nil
 		}
-		select {
-		case <-ctx.Done():
-			return hypervisor.Transfer{}, fmt.Errorf("guest %s: wait for the end of the finish-migrate state: %w", mg.monitor.id, ctx.Err())
-		case <-time.After(time.Millisecond):
+		if err := backoff.Sleep(ctx, time.Millisecond); err != nil {
+			return hypervisor.Transfer{}, fmt.Errorf("guest %s: wait for the end of the finish-migrate state: %w", mg.monitor.id, err)
 		}
 	}
 }
@@ -413,7 +412,7 @@ func (mg *migrator) resetMigration(ctx context.Context) error {
 		}
 	}
 	// Remove the bandwidth limit.
-	return mg.monitor.executeWith(ctx, "migrate-set-parameters", map[string]uint64{"max-bandwidth": 1 << 40}, nil)
+	return mg.monitor.executeWith(ctx, "migrate-set-parameters", map[string]uint64{"max-bandwidth": maxBandwidth}, nil)
 }
 
 // migrationDone reports whether all memory has been saved or loaded.

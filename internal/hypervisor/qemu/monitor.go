@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
@@ -129,15 +130,10 @@ func (mon *monitor) connected() (*qmp.Client, error) {
 	switch {
 	case mon.gone:
 		return nil, errGone
-	case mon.qmp == nil:
+	case mon.qmp == nil || chans.IsClosed(mon.qmp.Done()):
 		return nil, nil
 	}
-	select {
-	case <-mon.qmp.Done():
-		return nil, nil
-	default:
-		return mon.qmp, nil
-	}
+	return mon.qmp, nil
 }
 
 // dialInterval is the retry interval for connecting to a socket that QEMU has yet to create.

@@ -172,9 +172,11 @@ type fixture struct {
 	spec       hypervisor.Spec
 }
 
+const x86Binary = "qemu-system-x86_64"
+
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	if _, err := exec.LookPath(DefaultBinary); err != nil {
+	if _, err := exec.LookPath(x86Binary); err != nil {
 		t.Skip("needs QEMU: ", err)
 	}
 	dir, err := os.MkdirTemp("", "argon-qemu-")
@@ -675,7 +677,7 @@ func TestNoQEMU(t *testing.T) {
 // The boot sector that tests for KVM must run as the current user. It must also run as an
 // unprivileged user, because real guests run as such users.
 func TestBootSector(t *testing.T) {
-	path, err := exec.LookPath(DefaultBinary)
+	path, err := exec.LookPath(x86Binary)
 	if err != nil {
 		t.Skip("needs QEMU: ", err)
 	}

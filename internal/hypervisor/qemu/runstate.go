@@ -66,8 +66,7 @@ func isStopped(pid int) bool {
 
 func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
 	var answer struct {
-		Running bool   `json:"running"`
-		Status  string `json:"status"`
+		Status string `json:"status"`
 	}
 	if err := r.monitor.execute(ctx, "query-status", &answer); err != nil {
 		return hypervisor.Status{}, err

@@ -58,12 +58,7 @@ func (g *guest) Screenshot(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("take screenshot of guest %s: %w", g.id, err)
 	}
-	f, err := openUntrusted(path, os.O_RDONLY)
-	if err != nil {
-		return nil, fmt.Errorf("read screenshot of guest %s: %w", g.id, err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxScreen))
+	data, err := readUntrusted(path, maxScreen)
 	if err != nil {
 		return nil, fmt.Errorf("read screenshot of guest %s: %w", g.id, err)
 	}

@@ -11,7 +11,7 @@ import (
 
 func TestGuestHasPinnedVersionAndUUID(t *testing.T) {
 	w := newFixture(t)
-	support := must1(w.hypervisor.querySupport(t.Context(), DefaultBinary, hypervisor.TCG))
+	support := must1(w.hypervisor.querySupport(t.Context(), x86Binary, hypervisor.TCG))
 	if len(support.GetMachineVersions()) < 2 || len(support.GetCpuFeatures()) > 0 {
 		t.Fatalf("got %v, want several versions and no features", support)
 	}
