@@ -21,12 +21,10 @@ import (
 // Acceleration is the mechanism that executes a guest's vCPUs.
 type Acceleration string
 
-// These are the acceleration modes. Auto appears only in requests. Hypervisor.Probe determines
-// which of the other modes is used instead.
+// These are the acceleration modes. Hypervisor.Probe determines the mode of a virtual machine.
 const (
-	Auto Acceleration = "auto"
-	KVM  Acceleration = "kvm"
-	TCG  Acceleration = "tcg"
+	KVM Acceleration = "kvm"
+	TCG Acceleration = "tcg"
 	// Xen means that the guest is a Xen domain.
 	Xen Acceleration = "xen"
 	// Host means that nothing is emulated, because the guest is a container.
@@ -40,7 +38,7 @@ type Spec struct {
 	Name         string
 	CPUs         int
 	MemoryBytes  int64
-	Acceleration Acceleration // never Auto
+	Acceleration Acceleration
 	Hotplug      HotplugLimits
 	// Processor is the CPU model under KVM.
 	Processor Processor

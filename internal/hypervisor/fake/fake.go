@@ -9,12 +9,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -136,12 +138,7 @@ func (h *Hypervisor) Fail(err error) {
 func (h *Hypervisor) Guests() []*Guest {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var all []*Guest
-	for _, g := range h.guests {
-		all = append(all, g)
-	}
-	slices.SortFunc(all, func(a, b *Guest) int { return a.pid - b.pid })
-	return all
+	return slices.SortedFunc(maps.Values(h.guests), func(a, b *Guest) int { return a.pid - b.pid })
 }
 
 // Starts returns the total number of guests started.
@@ -232,10 +229,8 @@ func (g *Guest) Set(s hypervisor.Status) {
 
 // set is like Set but requires the caller to hold g.mu.
 func (g *Guest) set(s hypervisor.Status) {
-	select {
-	case <-g.done:
+	if chans.IsClosed(g.done) {
 		return // The guest has exited.
-	default:
 	}
 	g.status = s
 	g.on.Census.note(g, s.State == hypervisor.Running)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -104,10 +105,8 @@ func (g *Guest) Save(_ context.Context, live bool) (hypervisor.Saved, error) {
 	content, err := g.memory, g.saveErr
 	g.prepared = false
 	g.mu.Unlock()
-	select {
-	case <-g.done:
+	if chans.IsClosed(g.done) {
 		err = errors.New("guest process exited")
-	default:
 	}
 	if err != nil {
 		return hypervisor.Saved{}, err

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -74,12 +75,10 @@ func (l *MigrationConn) at(ctx context.Context, step string) error {
 			return err
 		}
 	}
-	select {
-	case <-l.To.done:
+	if chans.IsClosed(l.To.done) {
 		return errors.New("destination guest exited")
-	default:
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // Send implements hypervisor.Migrator. It uses the first connection, which must be a *MigrationConn.
