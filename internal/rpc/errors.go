@@ -12,21 +12,12 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
-func addDetail(err *connect.Error, detail *argonv1.ErrorDetail) {
-	if d, failed := connect.NewErrorDetail(detail); failed == nil { // Encoding cannot fail.
-		err.AddDetail(d)
-	}
-}
-
 // asConnect converts the error of an API call to a Connect error. Every error that a call returns
 // passes through this function. asConnect assigns a reason code to an error that lacks one, and
 // reduces that error's message to one line.
 func (a *API) asConnect(ctx context.Context, procedure string, err error) *connect.Error {
 	var known *resource.Error
-	if errors.As(err, &known) {
-		return toConnect(known)
-	}
-	if errors.As(fromConnect(err), &known) {
+	if errors.As(err, &known) || errors.As(fromConnect(err), &known) {
 		return toConnect(known)
 	}
 	reason := resource.Classify(ctx, err)
@@ -43,7 +34,9 @@ func toConnect(err *resource.Error) *connect.Error {
 		code = connect.CodeOf(err.Transport)
 	}
 	coded := connect.NewError(code, err.Err)
-	addDetail(coded, err.Detail)
+	if d, failed := connect.NewErrorDetail(err.Detail); failed == nil { // Encoding cannot fail.
+		coded.AddDetail(d)
+	}
 	return coded
 }
 

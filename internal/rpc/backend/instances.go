@@ -36,16 +36,16 @@ func (c Instances) ForgetApp(ctx context.Context, appID string) error {
 }
 
 // ReadLog implements resource.Instances.
-func (c Instances) ReadLog(ctx context.Context, copyID string, q logfile.Query, send func(container.Line) error) error {
+func (c Instances) ReadLog(ctx context.Context, instanceID string, q logfile.Query, send func(container.Line) error) error {
 	if c.Engine == nil {
 		return fs.ErrNotExist
 	}
-	return c.Engine.ReadLog(ctx, copyID, q, send)
+	return c.Engine.ReadLog(ctx, instanceID, q, send)
 }
 
 // Exec implements resource.Instances.
-func (c Instances) Exec(ctx context.Context, copyID string, o container.ExecOptions) (container.Exit, error) {
-	inside, err := find[containerdriver.Executor](c.Agent, copyID)
+func (c Instances) Exec(ctx context.Context, instanceID string, o container.ExecOptions) (container.Exit, error) {
+	inside, err := find[containerdriver.Executor](c.Agent, instanceID)
 	if err != nil {
 		return container.Exit{}, err
 	}

@@ -50,11 +50,8 @@ func (c connection) URI() string { return nbdURI(c.Disk()) }
 func (c connection) Err() error { return WithRemedies(c.Connection.Err()) }
 
 func nbdURI(d hypervisor.Disk) string {
-	u := url.URL{
-		Scheme: "nbd+unix", Path: "/" + d.Export,
-		RawQuery: url.Values{"socket": {d.Socket}}.Encode(),
-	}
-	return "nbd+unix://" + u.EscapedPath() + "?" + u.RawQuery
+	path := url.URL{Path: "/" + d.Export}
+	return "nbd+unix://" + path.EscapedPath() + "?" + url.Values{"socket": {d.Socket}}.Encode()
 }
 
 // Inspect implements resource.Volumes. Connecting to a replica seals the replica with the connection's
