@@ -18,8 +18,8 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
-// Options holds an agent's dependencies and settings. All fields except Tick, StartLimit and Passed
-// are required.
+// Options holds an agent's dependencies and settings. A field is required unless its comment, or that of
+// machine.Options, says otherwise.
 type Options struct {
 	ServerID string
 	// Identity is needed only by Leave and Arrive.

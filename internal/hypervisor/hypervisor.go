@@ -121,7 +121,7 @@ type Container struct {
 	OwnNetworkConfig bool
 	// Health is the health check, or nil for none.
 	Health *Health
-	// Mounts lists the mount points of the disks, in the same order as the disks.
+	// Mounts lists the mount points of the disks.
 	Mounts []Mount
 }
 
@@ -324,7 +324,7 @@ type Status struct {
 	Unhealthy bool
 	// HealthFailure is the reason for Unhealthy. It is empty while the guest is still starting.
 	HealthFailure string
-	// Reason is empty unless State is Paused or Crashed.
+	// Reason is empty unless State is Paused, Crashed or ShutDown.
 	Reason PauseReason
 }
 

@@ -78,9 +78,8 @@ func (rc *Reconciler) MemoryInUse(m *catalogv1.Machine) uint64 {
 	return 0
 }
 
-// guestPause describes a pause during which the guest's clock was stopped. The "machine" field
-// names the machine, and the "since" field is the start of the pause. Both fields are set only if
-// the pause should be reported as an event.
+// guestPause describes a pause during which the guest's clock was stopped. machine and since are set
+// only if the pause should be reported as an event.
 type guestPause struct {
 	machine *catalogv1.Machine
 	since   time.Time

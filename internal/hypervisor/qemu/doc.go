@@ -12,7 +12,7 @@
 //	console.log   most recent console output
 //	agent.sock    guest agent channel; one client at a time
 //	vnc.sock      VNC display
-//	vars.fd       UEFI variables; recreated at each start
+//	vars.fd       UEFI variables of a guest without a firmware volume; recreated at each start
 //	qemu.log      QEMU's own log
 package qemu
 

@@ -18,7 +18,7 @@ import (
 type runControl struct {
 	monitor *monitor
 	// runState acts as a reader-writer lock. Querying or changing the run state takes it in shared
-	// mode, and withoutIothreads takes it exclusively.
+	// mode. withoutIothreads and tracker.Capture take it exclusively.
 	runState *semaphore.Weighted
 
 	mu       sync.Mutex
