@@ -62,10 +62,7 @@ func limitConnections(networks []layout.Network, limit uint32) error {
 		return err
 	}
 	t := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable})
-	r := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "limit", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting,
-		Priority: nftables.ChainPriorityMangle,
-	})}
+	r := filterChain(c, t, "limit", nftables.ChainHookPrerouting, nftables.ChainPriorityMangle)
 	c.FlushChain(r.chain)
 	counts := &nftables.Set{
 		Table: t, Name: "by_nic", Dynamic: true, Size: conntrackSetSize, Concatenation: true,
@@ -159,10 +156,4 @@ func limitAllowedMACs(counts *nftables.Set, limit uint32, n layout.Network, m la
 		list = append(list, join(from(n.Bridge()+"\x00"), exprs{sourceMAC.load(1), equals(extra)}, charge))
 	}
 	return list
-}
-
-// removeConntrackLimit deletes conntrackTable. Deleting a missing table fails, so the table is
-// added first.
-func removeConntrackLimit(c *nftables.Conn) {
-	c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable}))
 }

@@ -19,7 +19,7 @@ var spoofed = jump(spoofedChain)
 // countSpoofed adds spoofedChain. Its counters start at the values in the table that is being replaced.
 func countSpoofed(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	before, _ := SpoofedPackets() // Lost counters must not keep the rules from being installed.
-	r := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: spoofedChain})}
+	r := addChain(c, t, spoofedChain)
 	for _, n := range networks {
 		for _, m := range n.LocalMembers() {
 			r.add(join(from(m.Tap+"\x00"), exprs{&expr.Counter{Packets: before[m.Tap]}}, drop))

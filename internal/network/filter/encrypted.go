@@ -18,9 +18,7 @@ const wireGuardPrefix = layout.Prefix + "w"
 // other traffic on the WireGuard device.
 func onlyEncrypted(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	chain := func(name string, at *nftables.ChainHook) rules {
-		return rules{c, t, c.AddChain(&nftables.Chain{
-			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: at, Priority: nftables.ChainPriorityFilter,
-		})}
+		return filterChain(c, t, name, at, nftables.ChainPriorityFilter)
 	}
 	inner := join(protocol(udp), port(layout.InnerPort))
 	chain("encrypted_out", nftables.ChainHookOutput).add(join(inner, not(to(wireGuardPrefix)), drop))

@@ -33,7 +33,7 @@ func exceptionRules(spoken rules, networks []layout.Network) error {
 			if m.Exceptions == nil {
 				continue
 			}
-			rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: m.Tap})}.add(s.nicRules(n, m)...)
+			addChain(c, t, m.Tap).add(s.nicRules(n, m)...)
 			spoken.add(join(from(m.Tap+"\x00"), jump(m.Tap)))
 			if n.LAN == "" {
 				toHost = append(toHost, dropForeignSources(n, m)...)

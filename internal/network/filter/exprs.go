@@ -25,6 +25,21 @@ type rules struct {
 	chain *nftables.Chain
 }
 
+// addChain adds a regular chain, which packets reach only by a jump.
+func addChain(c *nftables.Conn, t *nftables.Table, name string) rules {
+	return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name})}
+}
+
+// filterChain adds a base chain of the type "filter".
+func filterChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) rules {
+	return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: priority})}
+}
+
+// natChain adds a base chain of the type "nat".
+func natChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) rules {
+	return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: priority})}
+}
+
 func (r rules) add(list ...exprs) {
 	for _, one := range list {
 		r.conn.AddRule(&nftables.Rule{Table: r.table, Chain: r.chain, Exprs: one})

@@ -144,9 +144,7 @@ func (s fenceSets) addRules(c *nftables.Conn, list []layout.FloatingIP) error {
 // chain adds a chain that runs before Argon's other chains, so that connection tracking does not
 // see the frames of a fenced guest.
 func (s fenceSets) chain(c *nftables.Conn, name string, hook *nftables.ChainHook) rules {
-	return rules{c, s.table, c.AddChain(&nftables.Chain{
-		Table: s.table, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityRef(-400),
-	})}
+	return filterChain(c, s.table, name, hook, nftables.ChainPriorityRef(-400))
 }
 
 // leaseExpired matches every frame once the lease has expired.

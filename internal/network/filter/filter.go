@@ -56,7 +56,7 @@ func Apply(networks []layout.Network) error {
 		table[f] = resetTable(c, f, len(networks) > 0)
 	}
 	if len(networks) == 0 {
-		removeConntrackLimit(c)
+		deleteTable(c, &nftables.Table{Family: nftables.TableFamilyINet, Name: conntrackTable})
 		deleteTable(c, portsTable())
 	}
 	if err := firewall(c, networks); err != nil {
@@ -202,9 +202,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		return err
 	}
 	priority := nftables.ChainPriority(-300)
-	spoken := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "spoken", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: &priority,
-	})}
+	spoken := filterChain(c, t, "spoken", nftables.ChainHookPrerouting, &priority)
 	spoken.add(join(not(from(taps)), accept))
 	spoken.add(flood...)
 	for _, n := range networks {
@@ -236,9 +234,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	// machine's tap device and must not reach any other DHCP server. The requests are dropped only
 	// after the bridge has learned their source MAC address.
 	for name, hook := range map[string]*nftables.ChainHook{"asked": nftables.ChainHookForward, "askedhere": nftables.ChainHookInput} {
-		rules{c, t, c.AddChain(&nftables.Chain{
-			Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
-		})}.add(join(nicIn(asking), frameType(ip4), protocol(udp), port(67), drop))
+		filterChain(c, t, name, hook, &priority).add(join(nicIn(asking), frameType(ip4), protocol(udp), port(67), drop))
 	}
 	return nil
 }
@@ -247,10 +243,7 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 // seen them. A bridge passes on the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1) in that way. In the ARP family,
 // the input hook has the number of the prerouting hook.
 func dropUnbridged(c *nftables.Conn, t *nftables.Table) {
-	rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "unbridged", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting,
-		Priority: nftables.ChainPriorityRef(*nftables.ChainPriorityConntrackDefrag - 1),
-	})}.add(join(from(taps), drop))
+	filterChain(c, t, "unbridged", nftables.ChainHookPrerouting, nftables.ChainPriorityRef(*nftables.ChainPriorityConntrackDefrag-1)).add(join(from(taps), drop))
 }
 
 // senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to
@@ -287,9 +280,7 @@ func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, 
 	if err != nil {
 		return err
 	}
-	input := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "tunnels", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
-	})}
+	input := filterChain(c, t, "tunnels", nftables.ChainHookInput, nftables.ChainPriorityFilter)
 	input.add(
 		join(not(protocol(udp)), accept),
 		join(not(port(layout.Port)), accept),
@@ -317,9 +308,7 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 // protectHost blocks machines from this host's services, except for DHCP and DNS on their own
 // gateway, and for published ports.
 func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
-	host := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "host", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
-	})}
+	host := filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter)
 	host.add(
 		join(not(from(bridges)), accept),
 		join(established(), accept),
@@ -352,7 +341,7 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 // machines with a user-mode NIC, and containers in the host network. Like external hosts, they need a floating IP.
 func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	const chain = "from_host_sockets"
-	guest := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: chain})}
+	guest := addChain(c, t, chain)
 	guest.add(join(redirected(), accept), join(to(bridges), drop))
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
@@ -361,10 +350,7 @@ func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 			}
 		}
 	}
-	rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "user_mode", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput,
-		Priority: nftables.ChainPriorityFilter,
-	})}.add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
+	filterChain(c, t, "user_mode", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
 }
 
 // sentByHypervisor matches a packet whose socket belongs to the Unix user of a machine.
@@ -381,13 +367,8 @@ func sentByHypervisor() exprs {
 // Inbound traffic is forwarded only if it is a reply, is addressed to a floating IP, or is allowed
 // by a firewall rule.
 func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
-	forward := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "ways", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
-	})}
-	out := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "out", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting,
-		Priority: nftables.ChainPriorityNATSource,
-	})}
+	forward := filterChain(c, t, "ways", nftables.ChainHookForward, nftables.ChainPriorityFilter)
+	out := natChain(c, t, "out", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	// Bridged traffic also passes through this chain on hosts with br_netfilter enabled.
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))

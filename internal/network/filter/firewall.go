@@ -84,9 +84,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 	}
 	for _, d := range directions {
 		priority, later := nftables.ChainPriority(-200), nftables.ChainPriority(-100) // after the anti-spoofing chain
-		judge := rules{c, t, c.AddChain(&nftables.Chain{
-			Table: t, Name: d.name, Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &priority,
-		})}
+		judge := filterChain(c, t, d.name, d.hook, &priority)
 		judge.add(join(d.deviceIn(s.names(taps), true), accept))
 		judge.add(acceptNonInitial()...)
 		for _, v := range versions {
@@ -96,9 +94,7 @@ func firewall(c *nftables.Conn, networks []layout.Network) error {
 			judge.add(join(d.deviceIn(s.names(j.taps), false), s.conditions(j, d.out), verdict(j)))
 		}
 		// Track the UDP flows that were accepted.
-		remember := rules{c, t, c.AddChain(&nftables.Chain{
-			Table: t, Name: d.name + "_udp", Type: nftables.ChainTypeFilter, Hooknum: d.hook, Priority: &later,
-		})}
+		remember := filterChain(c, t, d.name+"_udp", d.hook, &later)
 		remember.add(join(d.deviceIn(s.names(taps), true), accept))
 		for _, v := range versions {
 			remember.add(join(etherType(v.etherType), protocol(udp), d.flowKey(v), trackFlow(talks[v.flowSet])))

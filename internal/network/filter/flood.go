@@ -39,7 +39,7 @@ func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, 
 	if err := errors.Join(errARP, errDHCP, errDNS); err != nil {
 		return nil, err
 	}
-	dns := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: "dns_limit"})}
+	dns := addChain(c, t, "dns_limit")
 	for _, n := range networks {
 		for _, p := range n.Subnets {
 			if n.LAN == "" {

@@ -59,7 +59,7 @@ func antiSpoof6(c *nftables.Conn, t *nftables.Table, networks []layout.Network) 
 	if err := errors.Join(addSet(c, own, addresses), addSet(c, nics, speakers)); err != nil {
 		return nil, err
 	}
-	r := rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: "spoken6"})}
+	r := addChain(c, t, "spoken6")
 	r.add(ipv6Rules(sender{
 		hasIP:  func(at packetField) exprs { return tupleIn(own, sourceMAC, at) },
 		hasMAC: func(at packetField) exprs { return tupleIn(nics, at) },

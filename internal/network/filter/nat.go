@@ -35,16 +35,13 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	if err != nil {
 		return err
 	}
-	chain := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority) rules {
-		return rules{c, t, c.AddChain(&nftables.Chain{Table: t, Name: name, Type: kind, Hooknum: hook, Priority: priority})}
-	}
-	const filter, nat = nftables.ChainTypeFilter, nftables.ChainTypeNAT
+
 	untrack, told := exprs{&expr.Notrack{}}, v.result()
 	receiver, speaks := v.key(v.destination), v.key(v.source)
-	arrives := chain("arrives", filter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+	arrives := filterChain(c, t, "arrives", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
 	if v == ipv6 {
 		arrives.add(join(protocol(icmp6), icmp6Type(neighbourSolicitation), accept)) // this server answers solicitations for the address
-		chain("tells", filter, nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(dropStaleAdvertisements(m.ours))
+		filterChain(c, t, "tells", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(dropStaleAdvertisements(m.ours))
 	}
 	arrives.add(
 		join(loadInputDevice, receiver, mapLookup(m.arriving, keyDevice, told), untrack, v.write(told, v.destination), accept),
@@ -53,7 +50,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 		join(loadRouteDevice, speaks, mapLookup(m.out, keyDevice, told), untrack, accept),
 		join(loadRouteDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), untrack, accept),
 	)
-	chain("leaves", filter, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource).add(
+	filterChain(c, t, "leaves", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource).add(
 		join(untracked(), loadOutputDevice, speaks, mapLookup(m.out, keyDevice, told), v.write(told, v.source), accept),
 		join(untracked(), loadOutputDevice, speaks, v.transport(0), mapLookup(m.outPort, keyDevice, told), v.write(told, v.source), accept),
 	)
@@ -61,14 +58,14 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 		"from_inside": nftables.ChainHookPrerouting, "from_host": nftables.ChainHookOutput,
 	} {
 		redirect := exprs{&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(t.Family), RegAddrMin: keyAddress}}
-		chain(name, nat, hook, nftables.ChainPriorityNATDest).add(
+		natChain(c, t, name, hook, nftables.ChainPriorityNATDest).add(
 			join(receiver, mapLookup(m.in, keyAddress, keyAddress), redirect),
 			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
 	// Apply hairpin NAT. Without it, a machine would reply directly to a client on the same
 	// network, and the reply would bypass the address translation.
-	back := chain("back_inside", nat, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
+	back := natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
 			if len(n.FloatingIPs) > 0 {
@@ -78,7 +75,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	}
 	// The floating IPs are local addresses of the server, but the server's own services must not be
 	// reachable on them.
-	chain("host", filter, nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
+	filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
 		join(established(), accept),
 		join(protocol(icmp), accept),
 		join(protocol(icmp6), accept),

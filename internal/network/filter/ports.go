@@ -28,11 +28,7 @@ func markPortTraffic(c *nftables.Conn) error {
 	deleteTable(c, t)
 	c.AddTable(t)
 	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) rules {
-		return rules{
-			c, t, c.AddChain(&nftables.Chain{
-				Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: &priority,
-			}),
-		}
+		return filterChain(c, t, name, hook, &priority)
 	}
 	const beforeFilter, afterReversePathFilter = -10, 200
 	chain("transparent", nftables.ChainHookOutput, beforeFilter).add(join(to(bridges), marked(layout.MarkTransparent), exprs{

@@ -35,10 +35,7 @@ func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 		return nil
 	}
 	toStorage, err := matchEndpoints(c, t, "storage", u.Storage, driver.DaemonPorts())
-	r := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "storage_ports", Type: nftables.ChainTypeFilter,
-		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
-	})}
+	r := filterChain(c, t, "storage_ports", nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	for _, match := range toStorage {
 		r.add(join(from(bridges), not(to(bridges)), match, drop))
 	}
@@ -119,18 +116,14 @@ func rewriteTunnelSource(c *nftables.Conn, t *nftables.Table, u layout.Underlay)
 	if u.Fallback.Is6() {
 		own, v, rerouted = nftables.TableFamilyIPv6, ipv6, of6
 	}
-	output := rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: "rerouted", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityRaw,
-	})}
+	output := filterChain(c, t, "rerouted", nftables.ChainHookOutput, nftables.ChainPriorityRaw)
 	output.add(join(family(own), protocol(udp), port(layout.Port), addressInSet(rerouted, v.destination, v.size),
 		exprs{&expr.Immediate{Register: 1, Data: u.Fallback.AsSlice()}}, v.write(1, v.source)))
 	return nil
 }
 
 func bridgeChain(c *nftables.Conn, t *nftables.Table, name string, hook *nftables.ChainHook) rules {
-	return rules{c, t, c.AddChain(&nftables.Chain{
-		Table: t, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: nftables.ChainPriorityRef(-290),
-	})}
+	return filterChain(c, t, name, hook, nftables.ChainPriorityRef(-290))
 }
 
 // addressSets adds the sets NAME4 and NAME6 to a table.
