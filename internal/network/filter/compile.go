@@ -72,8 +72,7 @@ var linkLocalPrefix = netip.MustParsePrefix("fe80::/10")
 // addresses. Every machine in an IPv6 overlay network has link-local addresses, and rules that list
 // specific peers do not cover them.
 func canBypassByLinkLocal(n layout.Network, out bool) bool {
-	return slices.ContainsFunc(n.Subnets, func(p netip.Prefix) bool { return p.Addr().Is6() }) &&
-		slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Out == out && !r.Anyone })
+	return n.HasIPv6() && slices.ContainsFunc(n.Rules, func(r layout.Rule) bool { return r.Out == out && !r.Anyone })
 }
 
 // Packet describes the first packet of a flow, from the point of view of the local machine that

@@ -63,7 +63,7 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, e
 		return nil, fmt.Errorf("add the peer servers of network %s to an nftables set: %w", n.Name, err)
 	}
 	inNetwork := exprs{vni.load(1), equals(binary.BigEndian.AppendUint32(nil, n.Number)[1:])}
-	return join(inNetwork, family(nftables.TableFamilyIPv6), addressInSet(peers, source6.at, source6.size)), nil
+	return join(inNetwork, family(nftables.TableFamilyIPv6), source6.inSet(peers)), nil
 }
 
 // tunnelPorts matches packets addressed to the servers' VXLAN ports.

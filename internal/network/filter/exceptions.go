@@ -133,9 +133,7 @@ func allowedSpans(m layout.Member, v ipVersion) (list []span) {
 }
 
 func lookupIn(set *nftables.Set) func(packetField) exprs {
-	return func(at packetField) exprs {
-		return exprs{at.load(1), &expr.Lookup{SourceRegister: 1, SetName: set.Name, SetID: set.ID}}
-	}
+	return func(at packetField) exprs { return at.inSet(set) }
 }
 
 // frameType matches the EtherType on the wire. In contrast, etherType skips VLAN tags.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -46,12 +47,7 @@ func (r rules) add(list ...exprs) {
 	}
 }
 
-func join(parts ...exprs) (all exprs) {
-	for _, p := range parts {
-		all = append(all, p...)
-	}
-	return all
-}
+func join(parts ...exprs) exprs { return slices.Concat(parts...) }
 
 var (
 	accept = exprs{&expr.Verdict{Kind: expr.VerdictAccept}}
@@ -113,38 +109,33 @@ func family(f nftables.TableFamily) exprs {
 
 // addressInSet matches if the address at the given network header offset is in the set.
 func addressInSet(of *nftables.Set, at, size uint32) exprs {
-	return exprs{
-		&expr.Payload{DestRegister: 1, Base: networkHeader, Offset: at, Len: size},
-		&expr.Lookup{SourceRegister: 1, SetName: of.Name, SetID: of.ID},
-	}
+	return packetField{networkHeader, at, size}.inSet(of)
 }
+
+var destinationPort = packetField{transportHeader, 2, 2}
 
 func sourcePort(p uint16) exprs {
 	return exprs{packetField{transportHeader, 0, 2}.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
 }
 
 func port(p uint16) exprs {
-	return exprs{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-		equals(binary.BigEndian.AppendUint16(nil, p)),
-	}
+	return exprs{destinationPort.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
 }
 
 // source matches a source address in a subnet.
 func source(p netip.Prefix) exprs {
 	if p.Addr().Is4() {
-		return join(etherType(ip4), inPrefix(p, packetField{networkHeader, 12, 4}))
+		return join(etherType(ip4), inPrefix(p, source4))
 	}
 	return join(etherType(ip6), inPrefix(p, source6))
 }
 
 // destination matches a destination address.
 func destination(a netip.Addr) exprs {
-	this := netip.PrefixFrom(a, a.BitLen())
 	if a.Is4() {
-		return join(etherType(ip4), inPrefix(this, packetField{networkHeader, 16, 4}))
+		return join(etherType(ip4), addressIs(a, packetField{networkHeader, 16, 4}))
 	}
-	return join(etherType(ip6), inPrefix(this, packetField{networkHeader, 24, 16}))
+	return join(etherType(ip6), addressIs(a, packetField{networkHeader, 24, 16}))
 }
 
 // packetField is the location of a field in a packet.
@@ -155,6 +146,11 @@ type packetField struct {
 
 func (p packetField) load(register uint32) *expr.Payload {
 	return &expr.Payload{DestRegister: register, Base: p.in, Offset: p.at, Len: p.size}
+}
+
+// inSet matches if the field's value is in the set.
+func (p packetField) inSet(set *nftables.Set) exprs {
+	return exprs{p.load(1), &expr.Lookup{SourceRegister: 1, SetName: set.Name, SetID: set.ID}}
 }
 
 // inPrefix matches if the address in the given field is in a subnet.
@@ -193,14 +189,7 @@ func overByteRate(rate uint64) exprs {
 }
 
 // nicIn matches if the pair of input device and source MAC address is in the set.
-func nicIn(of *nftables.Set) exprs { return tupleIn(of, packetField{linkHeader, 6, 6}) }
-
-// ownsAddress matches a packet whose MAC and IP addresses belong to its sender. The addresses are
-// read at the given offsets. The nftables set must contain the combination of the input device and
-// these two addresses.
-func ownsAddress(own *nftables.Set, macIn expr.PayloadBase, macAt, ipAt uint32) exprs {
-	return tupleIn(own, packetField{macIn, macAt, 6}, packetField{networkHeader, ipAt, 4})
-}
+func nicIn(of *nftables.Set) exprs { return tupleIn(of, sourceMAC) }
 
 // tupleIn matches if the concatenation of the input device and the given fields is in the set.
 func tupleIn(in *nftables.Set, places ...packetField) exprs {

@@ -184,7 +184,7 @@ func (s fenceSets) addFloatingIPRules(c *nftables.Conn, list []layout.FloatingIP
 		return join(addressInSet(ours6, at, net.IPv6len), not(addressInSet(s.v6, at, net.IPv6len)), drop)
 	}
 	dropNDP := func(kind byte) exprs {
-		return join(etherType(ip6), protocol(icmp6), icmp6Type(kind), ndpTargetIn(ours6), not(ndpTargetIn(s.v6)), drop)
+		return join(etherType(ip6), protocol(icmp6), icmpType(kind), ndpTarget.inSet(ours6), not(ndpTarget.inSet(s.v6)), drop)
 	}
 	const arpSender, arpTarget = 14, 24
 	leased := join(not(s.leaseExpired()), accept)

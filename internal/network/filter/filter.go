@@ -1,6 +1,6 @@
 // Package filter controls where machines' packets may go, using nftables.
 //
-// It maintains four tables of its own. The bridge table prevents machines from spoofing addresses.
+// It maintains a table of its own in each family. The bridge table prevents machines from spoofing addresses.
 // The IPv4 and IPv6 tables have the same rules, which route machines' outbound traffic and isolate
 // machines from this host and from other networks. The inet table keeps other hosts out of the
 // tunnels between servers. Rules of other software are never read or changed.
@@ -226,8 +226,8 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		join(etherType(ip6), six),
 		// QEMU uses RARP to announce a migrated machine to the physical switches.
 		join(etherType(unix.ETH_P_RARP), tupleIn(own, sourceMAC, rarpSenderIP), tupleIn(own, rarpSenderMAC, rarpSenderIP), accept),
-		join(etherType(ip4), ownsAddress(own, linkHeader, 6, 12), accept),
-		join(etherType(0x0806), ownsAddress(own, linkHeader, 6, 14), ownsAddress(own, networkHeader, 8, 14), accept),
+		join(etherType(ip4), tupleIn(own, sourceMAC, source4), accept),
+		join(etherType(unix.ETH_P_ARP), tupleIn(own, sourceMAC, arpSenderIP), tupleIn(own, arpSenderMAC, arpSenderIP), accept),
 		spoofed,
 	)
 	// On a bridged network whose addresses Argon manages, DHCP requests are answered on the

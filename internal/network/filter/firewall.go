@@ -59,8 +59,8 @@ type ipVersion struct {
 }
 
 var (
-	ipv4     = ipVersion{0x0800, 12, 16, 4, nftables.TypeIPAddr, "talks4"}
-	ipv6     = ipVersion{0x86dd, 8, 24, 16, nftables.TypeIP6Addr, "talks6"}
+	ipv4     = ipVersion{ip4, 12, 16, 4, nftables.TypeIPAddr, "talks4"}
+	ipv6     = ipVersion{ip6, 8, 24, 16, nftables.TypeIP6Addr, "talks6"}
 	versions = []ipVersion{ipv4, ipv6}
 )
 
@@ -137,21 +137,20 @@ func acceptNonInitial() []exprs {
 	const (
 		synAck, syn    = 0x12, 0x02
 		ping, ping6    = 8, 128
-		icmpv6         = unix.IPPROTO_ICMPV6
 		client, server = 68, 67 // DHCP ports
 	)
 	list := []exprs{
-		join(not(etherType(ipv4.etherType)), not(etherType(ipv6.etherType)), accept),
+		join(not(etherType(ip4)), not(etherType(ip6)), accept),
 		// Accept all fragments except the first. If the firewall drops the first fragment, the
 		// later ones cannot be reassembled, so they are harmless. However, drop a later fragment
 		// that overlaps the TCP header, because it could rewrite the TCP flags (RFC 1858).
-		join(etherType(ipv4.etherType), protocol(tcp), fragment4(), exprs{equals([]byte{0, 1})}, drop),
-		join(etherType(ipv6.etherType), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
-		join(etherType(ipv4.etherType), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
-		join(etherType(ipv6.etherType), fragment6(), not(exprs{equals([]byte{0, 0})}), accept),
-		join(protocol(tcp), masked(expr.PayloadBaseTransportHeader, 13, []byte{synAck}), not(exprs{equals([]byte{syn})}), accept),
+		join(etherType(ip4), protocol(tcp), fragment4(), exprs{equals([]byte{0, 1})}, drop),
+		join(etherType(ip6), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
+		join(etherType(ip4), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
+		join(etherType(ip6), fragment6(), not(exprs{equals([]byte{0, 0})}), accept),
+		join(protocol(tcp), masked(transportHeader, 13, []byte{synAck}), not(exprs{equals([]byte{syn})}), accept),
 		join(protocol(icmp), not(icmpType(ping)), accept),
-		join(protocol(icmpv6), not(icmpType(ping6)), accept),
+		join(protocol(icmp6), not(icmpType(ping6)), accept),
 	}
 	for _, ports := range [][2]uint16{{client, server}, {server, client}, {546, 547}, {547, 546}} {
 		list = append(list, join(protocol(udp), sourcePort(ports[0]), port(ports[1]), accept))
@@ -159,8 +158,9 @@ func acceptNonInitial() []exprs {
 	return list
 }
 
+// icmpType matches the type of an ICMP or ICMPv6 message. The caller must already have matched the protocol.
 func icmpType(t byte) exprs {
-	return exprs{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 1}, equals([]byte{t})}
+	return exprs{packetField{transportHeader, 0, 1}.load(1), equals([]byte{t})}
 }
 
 // masked loads the bits of a header field that mask selects.
@@ -205,7 +205,7 @@ func (d direction) flowKey(v ipVersion) exprs {
 	if !d.out {
 		own, other, ownPort, otherPort = other, own, otherPort, ownPort
 	}
-	const at, transportHeader = flowKeyRegister + 4, expr.PayloadBaseTransportHeader
+	const at = flowKeyRegister + 4
 	long := v.size / 4 // in registers
 	return exprs{
 		&expr.Meta{Key: d.device, Register: flowKeyRegister},
@@ -296,10 +296,7 @@ func (s *setBuilder) conditions(j compiledRule, out bool) (all exprs) {
 		all = append(all, protocol(j.protocol)...)
 	}
 	if len(j.ports) > 0 {
-		ports := s.spans(nftables.TypeInetService, j.ports)
-		all = append(all,
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-			&expr.Lookup{SourceRegister: 1, SetName: ports.Name, SetID: ports.ID})
+		all = append(all, destinationPort.inSet(s.spans(nftables.TypeInetService, j.ports))...)
 	}
 	return all
 }

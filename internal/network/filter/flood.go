@@ -50,8 +50,8 @@ func floodRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network, 
 	limitDNS := jump(dns.chain.Name)
 	return []exprs{
 		join(etherType(unix.ETH_P_ARP), tooManyARP, drop),
-		join(protocol(icmp6), icmp6Type(neighbourSolicitation), tooManyARP, drop),
-		join(protocol(icmp6), icmp6Type(routerSolicitation), tooManyDHCP, drop),
+		join(protocol(icmp6), icmpType(neighbourSolicitation), tooManyARP, drop),
+		join(protocol(icmp6), icmpType(routerSolicitation), tooManyDHCP, drop),
 		join(protocol(udp), port(53), limitDNS),
 		join(protocol(tcp), port(53), limitDNS),
 		join(protocol(udp), port(67), not(unmanaged), tooManyDHCP, drop),

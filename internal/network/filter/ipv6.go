@@ -79,8 +79,8 @@ func ipv6Rules(s sender) []exprs {
 		join(not(s.hasMAC(sourceMAC)), drop), // not counted, because guests also send IPv6 in an IPv4 network
 		join(not(discovery), linkLocal(source6), accept),
 		join(not(discovery), spoofed),
-		join(icmp6Type(routerAdvertisement), spoofed),
-		join(icmp6Type(redirect), spoofed),
+		join(icmpType(routerAdvertisement), spoofed),
+		join(icmpType(redirect), spoofed),
 	}, ndpRules(s), []exprs{
 		join(discovery, s.hasIP(source6), accept),
 		join(discovery, linkLocal(source6), accept),
@@ -93,12 +93,12 @@ func ipv6Rules(s sender) []exprs {
 func ndpRules(s sender) (list []exprs) {
 	// The message must not be fragmented or follow extension headers (RFC 6980).
 	for _, kind := range []byte{neighbourSolicitation, neighbourAdvertisement} {
-		list = append(list, join(icmp6Type(kind), not(nextHeader(icmp6)), spoofed))
+		list = append(list, join(icmpType(kind), not(nextHeader(icmp6)), spoofed))
 	}
 	// A neighbour solicitation from the unspecified address is a duplicate address detection probe
 	// (RFC 4862). With it, the sender claims the target address as its own.
-	wants := join(icmp6Type(neighbourSolicitation), addressIs(netip.IPv6Unspecified(), source6))
-	for _, takes := range []exprs{icmp6Type(neighbourAdvertisement), wants} {
+	wants := join(icmpType(neighbourSolicitation), addressIs(netip.IPv6Unspecified(), source6))
+	for _, takes := range []exprs{icmpType(neighbourAdvertisement), wants} {
 		list = append(list,
 			join(takes, addressIs(ipam.LinkLocalGateway, ndpTarget), spoofed),
 			join(takes, not(linkLocal(ndpTarget)), not(s.hasIP(ndpTarget)), spoofed))
@@ -108,7 +108,7 @@ func ndpRules(s sender) (list []exprs) {
 	// address.
 	for _, one := range []struct{ kind, option byte }{{neighbourSolicitation, 1}, {neighbourAdvertisement, 2}} {
 		const bare, whole = 24, 32
-		kind := icmp6Type(one.kind)
+		kind := icmpType(one.kind)
 		list = append(list,
 			join(kind, payloadLonger(whole), spoofed),
 			join(kind, payloadLonger(bare), exprs{ndpOption.load(1)}, not(exprs{equals([]byte{one.option, 1})}), spoofed),
@@ -117,17 +117,12 @@ func ndpRules(s sender) (list []exprs) {
 	return list
 }
 
-// icmp6Type matches an ICMPv6 message type. The caller must already have matched ICMPv6.
-func icmp6Type(kind byte) exprs {
-	return exprs{packetField{transportHeader, 0, 1}.load(1), equals([]byte{kind})}
-}
-
 func addressIs(a netip.Addr, at packetField) exprs {
 	return inPrefix(netip.PrefixFrom(a, a.BitLen()), at)
 }
 
 // linkLocal matches a link-local address.
-func linkLocal(at packetField) exprs { return inPrefix(netip.MustParsePrefix("fe80::/10"), at) }
+func linkLocal(at packetField) exprs { return inPrefix(linkLocalPrefix, at) }
 
 // nextHeader matches if the header of protocol p directly follows the IPv6 header.
 func nextHeader(p byte) exprs {

@@ -40,7 +40,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	receiver, speaks := v.key(v.destination), v.key(v.source)
 	arrives := filterChain(c, t, "arrives", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
 	if v == ipv6 {
-		arrives.add(join(protocol(icmp6), icmp6Type(neighbourSolicitation), accept)) // this server answers solicitations for the address
+		arrives.add(join(protocol(icmp6), icmpType(neighbourSolicitation), accept)) // this server answers solicitations for the address
 		filterChain(c, t, "tells", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(dropStaleAdvertisements(m.ours))
 	}
 	arrives.add(
@@ -99,16 +99,11 @@ func dropStaleAdvertisements(ours *nftables.Set) exprs {
 			Len: ipv6.size,
 		}
 	}
-	return join(protocol(icmp6), icmp6Type(neighbourAdvertisement), ndpTargetIn(ours), exprs{
+	return join(protocol(icmp6), icmpType(neighbourAdvertisement), ndpTarget.inSet(ours), exprs{
 		packetField{networkHeader, ipv6.destination, ipv6.size}.load(receiver), ndpTarget.load(address),
 		have(address), &expr.Fib{Register: kind, ResultADDRTYPE: true, FlagDADDR: true}, have(receiver),
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: kind, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
 	}, drop)
-}
-
-// ndpTargetIn matches a neighbour solicitation or advertisement whose target is in the set.
-func ndpTargetIn(these *nftables.Set) exprs {
-	return exprs{ndpTarget.load(1), &expr.Lookup{SourceRegister: 1, SetName: these.Name, SetID: these.ID}}
 }
 
 // floatingIPForwardRules returns rules that forward floating IP traffic to machines after NAT. They

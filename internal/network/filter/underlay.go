@@ -54,10 +54,7 @@ func matchEndpoints(c *nftables.Conn, t *nftables.Table, name string, addresses 
 	if err := errors.Join(err, addSet(c, portSet, elements)); err != nil {
 		return nil, err
 	}
-	toPort := join(protocol(tcp), exprs{
-		packetField{transportHeader, 2, 2}.load(1),
-		&expr.Lookup{SourceRegister: 1, SetName: portSet.Name, SetID: portSet.ID},
-	})
+	toPort := join(protocol(tcp), destinationPort.inSet(portSet))
 	return []exprs{
 		join(etherType(ip4), addressInSet(set4, ipv4.destination, ipv4.size), toPort),
 		join(etherType(ip6), addressInSet(set6, ipv6.destination, ipv6.size), toPort),
