@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // This file implements bridged networks. Machines are attached to a host bridge, which learns MAC
@@ -22,7 +23,7 @@ var dockerBridges = regexp.MustCompile(`^(docker0|br-[0-9a-f]{12})$`)
 
 // Bridges returns the sorted names of this host's bridges, except those of Argon and Docker.
 func Bridges() ([]string, error) {
-	list, err := retryDump(netlink.LinkList)
+	list, err := netdump.Retry(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list bridges: %w", err)
 	}
@@ -41,7 +42,7 @@ func Bridges() ([]string, error) {
 // HostAddresses returns this host's externally reachable addresses in CIDR form. It omits the
 // addresses on Argon's own devices.
 func HostAddresses() ([]string, error) {
-	links, err := retryDump(netlink.LinkList)
+	links, err := netdump.Retry(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}
@@ -50,7 +51,7 @@ func HostAddresses() ([]string, error) {
 		name := l.Attrs().Name
 		own[l.Attrs().Index] = ownNames.MatchString(name) || layout.IsTap(name)
 	}
-	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	list, err := netdump.Addresses(nil)
 	if err != nil {
 		return nil, fmt.Errorf("list host addresses: %w", err)
 	}

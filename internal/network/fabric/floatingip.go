@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 	"github.com/argon-cluster/argon/internal/network/vip"
 )
 
@@ -142,7 +143,7 @@ func (k *kernel) removeStaleIPs(networks []layout.Network) (taps map[string]netl
 	}
 	k.claimed = here
 	maps.DeleteFunc(k.announced, func(ip netip.Addr, _ announcement) bool { return here[ip] == "" })
-	list, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_ALL) })
+	list, err := netdump.Retry(func() ([]netlink.Addr, error) { return k.handle.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, nil, fmt.Errorf("list host addresses: %w", err)
 	}
@@ -208,7 +209,7 @@ func (k *kernel) bridgeFor(a layout.FloatingIP) (netlink.Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("bridge %s not found on this host", a.Bridge)
 	}
-	list, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(bridge, netlink.FAMILY_ALL) })
+	list, err := netdump.Retry(func() ([]netlink.Addr, error) { return k.handle.AddrList(bridge, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses of %s: %w", a.Bridge, err)
 	}
@@ -230,7 +231,7 @@ func Hop(a layout.FloatingIP) netip.Addr {
 	if err != nil {
 		return netip.Addr{}
 	}
-	list, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(bridge, netlink.FAMILY_ALL) })
+	list, err := netdump.Addresses(bridge)
 	if err != nil {
 		return netip.Addr{}
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // This file implements the IPv6 parts of floating IPs (see floatingip.go).
@@ -25,7 +27,7 @@ const proxied = netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED
 // removeStaleProxies deletes Argon's proxy NDP entries, except those for the addresses in the given
 // map. It returns the addresses whose entries remain.
 func (k *kernel) removeStaleProxies(here map[netip.Addr]string) (remaining map[netip.Addr]bool, err error) {
-	list, err := retryDump(func() ([][]byte, error) {
+	list, err := netdump.Retry(func() ([][]byte, error) {
 		ask := nl.NewNetlinkRequest(unix.RTM_GETNEIGH, unix.NLM_F_DUMP)
 		ask.AddData(&netlink.Ndmsg{Family: unix.AF_INET6, Flags: netlink.NTF_PROXY})
 		return ask.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWNEIGH)

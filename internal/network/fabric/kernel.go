@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // This file applies the desired state from plan.go to the kernel.
@@ -64,18 +65,8 @@ func isOwn(l netlink.Link, mark string) bool {
 
 // hasLeftoverDevices reports whether an earlier daemon of this server left devices behind.
 func hasLeftoverDevices(serverID string) bool {
-	list, err := retryDump(netlink.LinkList)
+	list, err := netdump.Retry(netlink.LinkList)
 	return err == nil && slices.ContainsFunc(list, func(l netlink.Link) bool { return isOwn(l, layout.Mark(serverID)) })
-}
-
-// retryDump repeats a netlink dump that was interrupted by a concurrent change.
-func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
-	for range 10 {
-		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
-			break
-		}
-	}
-	return all, err
 }
 
 // clearCache forces the kernel's state to be read again.
@@ -88,7 +79,7 @@ func (k *kernel) clearCache() {
 
 // links returns the devices that this server has created, and all taps, by name.
 func (k *kernel) links() (map[string]netlink.Link, error) {
-	list, err := retryDump(k.handle.LinkList)
+	list, err := netdump.Retry(k.handle.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}
@@ -233,7 +224,7 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 	if err := enableIPv6(n); err != nil {
 		return nil, err
 	}
-	has, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, netlink.FAMILY_ALL) })
+	has, err := netdump.Retry(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
@@ -419,7 +410,7 @@ func (e entry) neigh(index int) *netlink.Neigh {
 func (k *kernel) readEntries(l netlink.Link) (map[entry]struct{}, error) {
 	has := map[entry]struct{}{}
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET, unix.AF_INET6} {
-		list, err := retryDump(func() ([]netlink.Neigh, error) { return k.handle.NeighList(l.Attrs().Index, family) })
+		list, err := netdump.Retry(func() ([]netlink.Neigh, error) { return k.handle.NeighList(l.Attrs().Index, family) })
 		if err != nil {
 			return nil, fmt.Errorf("list FDB and neighbour entries of %s: %w", l.Attrs().Name, err)
 		}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // Route returns the source address and device that this host would use to reach an address, without
@@ -39,7 +40,7 @@ const maxHostRoutes = 512
 // except through Argon's own devices. Smaller subnets are widened to a /16, so that the list stays
 // short and rarely changes.
 func HostRoutes() ([]string, error) {
-	links, err := retryDump(netlink.LinkList)
+	links, err := netdump.Retry(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}
@@ -64,7 +65,7 @@ func HostRoutes() ([]string, error) {
 
 // LinkMTU returns the MTU of the device that has the given address, or 0 if it is unknown.
 func LinkMTU(address netip.Addr) int {
-	list, _ := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	list, _ := netdump.Addresses(nil)
 	for _, a := range list {
 		if !a.IP.Equal(address.AsSlice()) {
 			continue

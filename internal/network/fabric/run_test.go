@@ -133,22 +133,3 @@ func TestCheckSupport(t *testing.T) {
 		t.Error("the check succeeded although the rules could not be installed")
 	}
 }
-
-// TestRetryDump checks that an interrupted dump is retried.
-func TestRetryDump(t *testing.T) {
-	tries := 0
-	got, err := retryDump(func() ([]int, error) {
-		if tries++; tries < 3 {
-			return []int{1}, netlink.ErrDumpInterrupted
-		}
-		return []int{1, 2}, nil
-	})
-	if len(got) != 2 || err != nil {
-		t.Errorf("got %v, %v", got, err)
-	}
-	failed := errors.New("failed")
-	tries = 0
-	if _, err := retryDump(func() ([]int, error) { tries++; return nil, failed }); !errors.Is(err, failed) || tries != 1 {
-		t.Errorf("got %v after %d tries", err, tries)
-	}
-}

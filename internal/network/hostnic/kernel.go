@@ -9,6 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/network/netdump"
 	"github.com/argon-cluster/argon/internal/network/vip"
 )
 
@@ -67,7 +68,7 @@ func isGone(err error) bool {
 
 func (k kernel) config(l netlink.Link) (c Config, err error) {
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		addresses, err := retryDump(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, family) })
+		addresses, err := netdump.Retry(func() ([]netlink.Addr, error) { return k.handle.AddrList(l, family) })
 		if err != nil {
 			return c, fmt.Errorf("list the addresses of %s: %w", l.Attrs().Name, err)
 		}
@@ -80,7 +81,7 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 				c.Addresses = append(c.Addresses, a)
 			}
 		}
-		routes, err := retryDump(func() ([]netlink.Route, error) {
+		routes, err := netdump.Retry(func() ([]netlink.Route, error) {
 			return k.handle.RouteListFiltered(family, &netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 		})
 		if err != nil {
@@ -96,16 +97,6 @@ func (k kernel) config(l netlink.Link) (c Config, err error) {
 		}
 	}
 	return c, nil
-}
-
-// retryDump repeats a netlink dump that was interrupted by a concurrent change.
-func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
-	for range 10 {
-		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
-			break
-		}
-	}
-	return all, err
 }
 
 // do executes one step. A step that is already in effect is not an error.

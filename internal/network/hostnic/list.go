@@ -10,6 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // NIC is a network interface that can be bridged.
@@ -21,11 +22,11 @@ type NIC struct {
 
 // List returns this host's NICs that can be bridged or already are. own is the server's address.
 func List(own netip.Addr) ([]NIC, error) {
-	links, err := retryDump(netlink.LinkList)
+	links, err := netdump.Retry(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list NICs: %w", err)
 	}
-	addresses, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	addresses, err := netdump.Addresses(nil)
 	if err != nil {
 		return nil, fmt.Errorf("list NIC addresses: %w", err)
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // This file checks that a server still has connectivity after a network change. It probes the peers
@@ -104,7 +106,7 @@ func (k kernel) hasNeighbour(router net.IP) bool {
 	if err != nil || len(routes) == 0 {
 		return false
 	}
-	list, err := retryDump(func() ([]netlink.Neigh, error) { return k.handle.NeighList(routes[0].LinkIndex, netlink.FAMILY_V4) })
+	list, err := netdump.Retry(func() ([]netlink.Neigh, error) { return k.handle.NeighList(routes[0].LinkIndex, netlink.FAMILY_V4) })
 	if err != nil {
 		return false
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // Traffic holds the counters of a network device.
@@ -19,7 +21,7 @@ type Traffic struct {
 
 // ReadTraffic returns the counters of each network device of this host, by name.
 func ReadTraffic() (map[string]Traffic, error) {
-	links, err := retryDump(netlink.LinkList)
+	links, err := netdump.Retry(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list network devices: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
 // Is reports whether an address has the form that Assign gives it: a deprecated host address with a
@@ -126,13 +127,8 @@ func onLink(list []netlink.Addr, ip netip.Addr) (index int) {
 	return index
 }
 
-// addresses lists the host's addresses. It repeats a dump that a concurrent change interrupted.
-func addresses() (list []netlink.Addr, err error) {
-	for range 10 {
-		if list, err = netlink.AddrList(nil, netlink.FAMILY_ALL); !errors.Is(err, netlink.ErrDumpInterrupted) {
-			break
-		}
-	}
+func addresses() ([]netlink.Addr, error) {
+	list, err := netdump.Addresses(nil)
 	if err != nil {
 		return nil, fmt.Errorf("list host addresses: %w", err)
 	}
