@@ -5,6 +5,8 @@ import (
 	"net"
 	"slices"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -26,10 +28,8 @@ func (l *listener) awaitBackend(ctx context.Context, client net.Addr) (_ context
 		if wait = wait || l.anyStarting(); !wait || time.Now().After(deadline) {
 			return nil, nil, nil
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, backendRetryInterval) != nil {
 			return nil, nil, nil
-		case <-time.After(backendRetryInterval):
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
@@ -107,12 +109,8 @@ type portKey struct {
 
 // NewPorts returns a Ports. MaxConns defaults to 4096 and RetryAfter to 2 seconds.
 func NewPorts(o Options) *Ports {
-	if o.MaxConns == 0 {
-		o.MaxConns = 4096
-	}
-	if o.RetryAfter == 0 {
-		o.RetryAfter = 2 * time.Second
-	}
+	o.MaxConns = cmp.Or(o.MaxConns, 4096)
+	o.RetryAfter = cmp.Or(o.RetryAfter, 2*time.Second)
 	if o.Host == nil {
 		o.Host = plainHost{}
 	}
@@ -327,12 +325,10 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		}
 		if err != nil {
 			l.ports.o.Log.Warn("failed to accept connection on published port", "port", l.pub.Port, "err", err)
-			select {
-			case <-time.After(100 * time.Millisecond): // back off; the usual cause is too many open files
-				continue
-			case <-ctx.Done():
+			if backoff.Sleep(ctx, 100*time.Millisecond) != nil { // The usual cause is too many open files.
 				return
 			}
+			continue
 		}
 		select {
 		case l.ports.accepted <- struct{}{}:

@@ -8,7 +8,10 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"sync"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // This file forwards UDP. Each client address gets its own flow to the machine, similar to a
@@ -39,7 +42,7 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 			continue // The error is about an undeliverable reply, which affects only one client.
 		}
 		s := flows[from.AddrPort()]
-		if s == nil || s.ended() {
+		if s == nil || chans.IsClosed(s.end) {
 			if s = l.newFlow(ctx, conn, from, flows); s == nil {
 				continue
 			}
@@ -55,7 +58,7 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 // reached.
 func (l *listener) newFlow(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, flows map[netip.AddrPort]*udpFlow) *udpFlow {
 	for key, s := range flows { // prune flows that ended since the last call
-		if s.ended() {
+		if chans.IsClosed(s.end) {
 			delete(flows, key)
 		}
 	}
@@ -87,15 +90,6 @@ type udpFlow struct {
 	queue   chan []byte
 	// end is closed when the flow has ended.
 	end chan struct{}
-}
-
-func (s *udpFlow) ended() bool {
-	select {
-	case <-s.end:
-		return true
-	default:
-		return false
-	}
 }
 
 // flowConn adapts the client side of a flow to io.ReadWriteCloser.
@@ -146,13 +140,10 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 			}
 		}
 	}
-	back := make(chan struct{})
-	go func() {
-		defer close(back)
-		carry(a, b)
-	}()
+	var back sync.WaitGroup
+	back.Go(func() { carry(a, b) })
 	carry(b, a)
-	<-back
+	back.Wait()
 }
 
 // packetStream frames datagrams on a stream, each prefixed by its length (2 bytes, big endian).

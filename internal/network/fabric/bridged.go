@@ -30,8 +30,7 @@ func Bridges() ([]string, error) {
 	var names []string
 	for _, l := range list {
 		name := l.Attrs().Name
-		if l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsNICBridge(name) &&
-			!dockerBridges.MatchString(name) {
+		if l.Type() == "bridge" && !ownNames.MatchString(name) && !layout.IsNICBridge(name) && !IsDockerBridge(name) {
 			names = append(names, name)
 		}
 	}

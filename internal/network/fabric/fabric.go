@@ -15,7 +15,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -426,12 +425,11 @@ func devices(networks []layout.Network, serverID string) map[string]bool {
 }
 
 // missing returns the elements of a that are not in b.
-func missing[E comparable](a, b map[E]struct{}) []E {
-	return slices.Collect(func(yield func(E) bool) {
-		for e := range maps.Keys(a) {
-			if _, there := b[e]; !there && !yield(e) {
-				return
-			}
+func missing[E comparable](a, b map[E]struct{}) (list []E) {
+	for e := range a {
+		if _, there := b[e]; !there {
+			list = append(list, e)
 		}
-	})
+	}
+	return list
 }

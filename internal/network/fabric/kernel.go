@@ -208,8 +208,7 @@ func (k *kernel) syncEntries(links map[string]netlink.Link, n layout.Network) er
 // bridge creates a network's bridge if it is missing, and assigns the gateway addresses to it.
 func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) {
 	if l == nil {
-		off := false
-		b := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: &off}
+		b := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: new(false)}
 		b.HardwareAddr = gatewayMAC(n)
 		if err := k.add(b, "network "+n.Name); err != nil {
 			return nil, err

@@ -50,8 +50,7 @@ func (k *kernel) vlan(links map[string]netlink.Link, n layout.Network) error {
 
 // vlanDevices returns the bridge and the VLAN device for a network on the given parent device.
 func vlanDevices(n layout.Network, parent *netlink.LinkAttrs) (*netlink.Bridge, *netlink.Vlan) {
-	off := false
-	bridge := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: &off}
+	bridge := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: new(false)}
 	bridge.MTU = parent.MTU
 	tagged := &netlink.Vlan{LinkAttrs: attributes(n.Tunnel(), n), VlanId: int(n.VLAN), VlanProtocol: netlink.VLAN_PROTOCOL_8021Q}
 	tagged.ParentIndex, tagged.MTU = parent.Index, parent.MTU

@@ -28,8 +28,6 @@ type kernel struct {
 	mark string
 }
 
-func (k kernel) names() [2]string { return [...]string{OnNIC: k.nic, OnBridge: k.bridge} }
-
 // read returns the current state of the NIC and its bridge.
 func (k kernel) read() (h Host, err error) {
 	nic, err := k.handle.LinkByName(k.nic)
@@ -61,10 +59,7 @@ func (k kernel) read() (h Host, err error) {
 	return h, nil
 }
 
-func isGone(err error) bool {
-	var none netlink.LinkNotFoundError
-	return errors.As(err, &none)
-}
+func isGone(err error) bool { return errors.As(err, new(netlink.LinkNotFoundError)) }
 
 func (k kernel) config(l netlink.Link) (c Config, err error) {
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
@@ -166,12 +161,10 @@ func (k kernel) createBridge(nic netlink.Link) error {
 	return nil
 }
 
-// describe describes a step for error messages.
+// describe describes a step other than CreateBridge for error messages.
 func (k kernel) describe(s Step) string {
-	at := k.names()[s.At]
+	at := [...]string{OnNIC: k.nic, OnBridge: k.bridge}[s.At]
 	switch s.Verb {
-	case CreateBridge:
-		return "create bridge " + k.bridge
 	case JoinBridge:
 		return fmt.Sprintf("add %s to bridge %s", k.nic, k.bridge)
 	case LeaveBridge:

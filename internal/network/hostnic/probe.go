@@ -3,10 +3,12 @@ package hostnic
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/network/netdump"
 )
 
@@ -57,9 +59,7 @@ func anyProbeSucceeds(ctx context.Context, list []func(context.Context) bool) bo
 				return true
 			}
 		}
-		select {
-		case <-time.After(probeTimeout / 10): // a refused connection fails immediately
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, probeTimeout/10) != nil { // a refused connection fails immediately
 			return false
 		}
 	}
@@ -91,9 +91,7 @@ func (k kernel) resolves(ctx context.Context, router net.IP) bool {
 		if k.hasNeighbour(router) {
 			return true
 		}
-		select {
-		case <-time.After(probeTimeout / 10):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, probeTimeout/10) != nil {
 			return false
 		}
 	}
@@ -111,10 +109,5 @@ func (k kernel) hasNeighbour(router net.IP) bool {
 		return false
 	}
 	const known = netlink.NUD_REACHABLE | netlink.NUD_STALE | netlink.NUD_DELAY | netlink.NUD_PERMANENT
-	for _, n := range list {
-		if n.IP.Equal(router) && n.State&known != 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(list, func(n netlink.Neigh) bool { return n.IP.Equal(router) && n.State&known != 0 })
 }

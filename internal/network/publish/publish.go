@@ -2,7 +2,7 @@
 //
 // It derives the list of published ports from the catalog's records, tracks the local address
 // behind each guest port, and records the ports that this server cannot open. Listening and
-// forwarding belong in internal/network, and internal/rpc decides which ports may be published.
+// forwarding belong in internal/network, and resource/machines decides which ports may be published.
 package publish
 
 import (
