@@ -13,9 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/link"
-	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
-	"github.com/argon-cluster/argon/internal/host/signals"
 )
 
 // Container is a handle to a running or exited container. The container outlives the process that
@@ -60,15 +58,6 @@ func (c *Container) Start(ctx context.Context) error {
 	return err
 }
 
-// Signal sends the named signal, such as SIGHUP, to the main process.
-func (c *Container) Signal(ctx context.Context, name string) error {
-	n, err := signals.Number(name)
-	if err == nil {
-		_, err = c.call(ctx, request{Op: opSignal, Signal: int(n)})
-	}
-	return err
-}
-
 // Grow expands a mounted volume to its new size in bytes. The source argument identifies the volume
 // by its Mount's Source.
 func (c *Container) Grow(ctx context.Context, source string, bytes int64) error {
@@ -80,12 +69,6 @@ func (c *Container) Grow(ctx context.Context, source string, bytes int64) error 
 func (c *Container) Sync(ctx context.Context) error {
 	_, err := c.call(ctx, request{Op: opSync})
 	return err
-}
-
-// Limit changes the container's CPU limits and leaves its memory limits unchanged. It returns
-// proc.ErrCannotLimit if this host does not support limits.
-func (c *Container) Limit(ctx context.Context, l cgroup.Limits) error {
-	return c.runner.Limit(ctx, c.id, l)
 }
 
 // Terminate asks the main process to exit, and does not wait for it.

@@ -31,8 +31,8 @@
 //
 // A restarted daemon adopts running containers with engine.Find or List, and has full control of
 // them. An ID may be reused after its container has exited: the new container appends to the same
-// log, and anything that the old one wrote outside its mounts is lost. Remove deletes the remaining
-// state.
+// log, and anything that the old one wrote outside its mounts is lost. The caller deletes the
+// container's directory.
 //
 // The supervisor starts a shim for each container: a small program that runs as the init process of
 // new namespaces. A setup helper mounts everything that the container needs in those namespaces,

@@ -183,24 +183,3 @@ func (e *Engine) container(r proc.Running) *Container {
 		id: r.ID, pid: r.PID, dir: e.opts.Dir(r.ID), runner: e.opts.Runner, done: e.opts.Runner.Done(r.ID),
 	}
 }
-
-// Exit returns the exit status of the last container with this ID. It returns os.ErrNotExist if
-// there was none or it has not exited.
-func (e *Engine) Exit(id string) (Exit, error) {
-	return readExit(e.opts.Dir(id), e.opts.Runner.Exit(id))
-}
-
-// Remove deletes the state of an exited container, including its log.
-func (e *Engine) Remove(ctx context.Context, id string) error {
-	running, err := e.find(ctx, id)
-	if err == nil && running != nil {
-		err = errors.New("container is running")
-	}
-	if err == nil {
-		err = os.RemoveAll(e.opts.Dir(id))
-	}
-	if err != nil {
-		return fmt.Errorf("remove container %s: %w", id, err)
-	}
-	return nil
-}

@@ -133,12 +133,6 @@ func TestExitsWithShim(t *testing.T) {
 			}
 		})
 	}
-	if err := h.Remove(t.Context(), "a"); err != nil {
-		t.Error(err)
-	}
-	if left, err := os.ReadDir(h.dir); err != nil || len(left) != 1 { // only the user lock file remains
-		t.Errorf("after Remove: entries = %v, err = %v", left, err)
-	}
 }
 
 // A restarted daemon adopts a running container, and the log has no gap.
@@ -168,7 +162,7 @@ func TestAdoptAfterDaemonRestart(t *testing.T) {
 	if err := c.Stop(t.Context(), 10*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
-	if exit, err := next.Exit("a"); err != nil || exit.Signal != "SIGKILL" {
+	if exit, err := c.Exit(); err != nil || exit.Signal != "SIGKILL" {
 		t.Errorf("Exit() = %+v, %v", exit, err)
 	}
 }
