@@ -155,7 +155,10 @@ func (h *Hypervisor) start(
 
 // guest returns the guest for a container. held may be nil.
 func (h *Hypervisor) guest(ctx context.Context, c *container.Container, s Service, held *namespaces) *guest {
-	context.AfterFunc(contextUntil(c.Done()), s.Stop)
+	go func() {
+		<-c.Done()
+		s.Stop()
+	}()
 	done := make(chan struct{})
 	g := &guest{Container: c, driver: h, done: done}
 	if h.isSystem(c.ID()) {
@@ -175,16 +178,6 @@ func (h *Hypervisor) guest(ctx context.Context, c *container.Container, s Servic
 		held.release()
 	}()
 	return g
-}
-
-// contextUntil returns a context that is canceled when done is closed.
-func contextUntil(done <-chan struct{}) context.Context {
-	ctx, end := context.WithCancel(context.Background())
-	go func() {
-		<-done
-		end()
-	}()
-	return ctx
 }
 
 // specOf converts a guest's spec to a container spec.
@@ -269,8 +262,8 @@ func (h *Hypervisor) List(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// guest implements hypervisor.Guest and the optional interfaces Limiter, Grower, Listener and
-// Publisher.
+// guest implements hypervisor.Guest and the optional interfaces Limiter, Grower, SecretReloader,
+// Freezer and Publisher.
 type guest struct {
 	*container.Container
 	driver *Hypervisor

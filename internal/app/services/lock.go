@@ -135,11 +135,12 @@ func (d *backend) hold(w http.ResponseWriter, r *http.Request, prefix string) er
 // await waits until key is the oldest under the lock's prefix. A negative timeout waits until ctx
 // is done.
 func (d *backend) await(ctx context.Context, prefix, key string, number int64, timeout time.Duration) error {
-	waiting, cancel := context.WithCancel(ctx)
+	waiting := ctx
 	if timeout >= 0 {
+		var cancel context.CancelFunc
 		waiting, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
 	}
-	defer cancel()
 	for {
 		before, err := d.internal.Get(ctx, prefix,
 			append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(number-1), clientv3.WithKeysOnly())...)

@@ -1,12 +1,12 @@
 package disk
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
 	"os"
 
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/volume/nbd/nbdclient"
 	"github.com/argon-cluster/argon/internal/volume/nbd/proto"
 )
@@ -69,10 +69,10 @@ func (r reader) ReadAt(p []byte, off int64) (int, error) {
 
 // allZeros reports whether the length bytes at off are all zero.
 func allZeros(from io.ReaderAt, off, length int64) (bool, error) {
-	buf, nothing := make([]byte, 1<<20), make([]byte, 1<<20)
+	buf := make([]byte, 1<<20)
 	for end := off + length; off < end; {
 		n, err := from.ReadAt(buf[:min(int64(len(buf)), end-off)], off)
-		if err != nil || !bytes.Equal(buf[:n], nothing[:n]) {
+		if err != nil || !filetree.IsZero(buf[:n]) {
 			return false, err
 		}
 		off += int64(n)

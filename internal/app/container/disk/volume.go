@@ -104,9 +104,6 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 			if failures == 1 {
 				v.log.Warn("volume is full; blocking writes", "socket", v.socket)
 			}
-			if err := backoff.Sleep(ctx, pauses.After(failures)); err != nil {
-				return err
-			}
 		case errno != 0 && errno != proto.ESHUTDOWN:
 			return err
 		default:
@@ -114,9 +111,9 @@ func (v *volume) do(ctx context.Context, call *nbdclient.Call) error {
 			if failures == 10 {
 				v.log.Error("volume connection keeps failing", "socket", v.socket, "err", err)
 			}
-			if err := backoff.Sleep(ctx, pauses.After(failures)); err != nil {
-				return err
-			}
+		}
+		if err := backoff.Sleep(ctx, pauses.After(failures)); err != nil {
+			return err
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -98,12 +99,15 @@ func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	c := verifyingReader{io.TeeReader(u.limit(r), sum), func() []byte { return sum.Sum(nil) }}
-	if err := u.entries(c, u.entry); err != nil {
+	content := io.TeeReader(u.limit(r), sum)
+	if err := u.entries(content, u.entry); err != nil {
 		return err
 	}
-	if err := c.verify(want); err != nil {
-		return err
+	if _, err := io.Copy(io.Discard, content); err != nil { // The digest also covers the archive's padding.
+		return readError(err)
+	}
+	if want.Algorithm != "sha256" || hex.EncodeToString(sum.Sum(nil)) != want.Hex {
+		return errors.New("damaged image: layer checksum mismatch")
 	}
 	return u.finishLayer()
 }

@@ -162,28 +162,31 @@ func (l *layout) RawManifest() ([]byte, error) { return l.blob(l.manifest.Digest
 // MediaType implements partial.CompressedImageCore.
 func (l *layout) MediaType() (types.MediaType, error) { return l.manifest.MediaType, nil }
 
-// RawConfigFile implements partial.CompressedImageCore.
-func (l *layout) RawConfigFile() ([]byte, error) {
+func (l *layout) parseManifest() (m v1.Manifest, _ error) {
 	raw, err := l.RawManifest()
 	if err != nil {
-		return nil, err
+		return m, err
 	}
-	var m v1.Manifest
 	if err := json.Unmarshal(raw, &m); err != nil {
-		return nil, fmt.Errorf("damaged image: %w", err)
+		return m, fmt.Errorf("damaged image: %w", err)
+	}
+	return m, nil
+}
+
+// RawConfigFile implements partial.CompressedImageCore.
+func (l *layout) RawConfigFile() ([]byte, error) {
+	m, err := l.parseManifest()
+	if err != nil {
+		return nil, err
 	}
 	return l.blob(m.Config.Digest)
 }
 
 // LayerByDigest implements partial.CompressedImageCore.
 func (l *layout) LayerByDigest(h v1.Hash) (partial.CompressedLayer, error) {
-	raw, err := l.RawManifest()
+	m, err := l.parseManifest()
 	if err != nil {
 		return nil, err
-	}
-	var m v1.Manifest
-	if err := json.Unmarshal(raw, &m); err != nil {
-		return nil, fmt.Errorf("damaged image: %w", err)
 	}
 	for _, d := range append(m.Layers, m.Config) {
 		if d.Digest == h {

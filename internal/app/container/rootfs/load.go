@@ -19,6 +19,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/image"
 )
 
@@ -116,7 +117,7 @@ func load(path string, o LoadOptions) (*Image, error) {
 		return nil, err
 	}
 	if spool != nil {
-		path = fmt.Sprintf("/proc/self/fd/%d", spool.Fd())
+		path = filetree.PathOf(spool)
 	}
 	img := &Image{spool: spool}
 	parts, err := scan(path)
@@ -273,7 +274,7 @@ func checkTrailer(f *os.File, dataEnd int64) error {
 	if err == nil {
 		_, err = f.ReadAt(end, about.Size()-int64(len(end)))
 	}
-	if err == nil && (about.Size()-dataEnd < int64(len(end)) || !bytes.Equal(end, make([]byte, len(end)))) {
+	if err == nil && (about.Size()-dataEnd < int64(len(end)) || !filetree.IsZero(end)) {
 		err = errors.New("damaged image: archive is truncated")
 	}
 	return err

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -13,6 +12,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
@@ -98,10 +98,8 @@ func Unpack(ctx context.Context, img v1.Image, dir string, maxBytes int64, progr
 			defer lock.Close()
 			return unpackLocked(ctx, img, dir, part, maxBytes, progress)
 		}
-		select {
-		case <-ctx.Done():
-			return Tree{}, fmt.Errorf("wait for concurrent image unpack: %w", ctx.Err())
-		case <-time.After(lockInterval):
+		if err := backoff.Sleep(ctx, lockInterval); err != nil {
+			return Tree{}, fmt.Errorf("wait for concurrent image unpack: %w", err)
 		}
 	}
 }
@@ -200,21 +198,4 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 	c.total += int64(len(p))
 	c.report(c.total)
 	return len(p), nil
-}
-
-// verifyingReader reads a layer and checks it against the digest in the image.
-type verifyingReader struct {
-	io.Reader
-	hash func() []byte
-}
-
-// verify reads the rest of the layer and compares its digest with want.
-func (c verifyingReader) verify(want v1.Hash) error {
-	if _, err := io.Copy(io.Discard, c.Reader); err != nil {
-		return readError(err)
-	}
-	if got := fmt.Sprintf("%x", c.hash()); want.Algorithm != "sha256" || got != want.Hex {
-		return errors.New("damaged image: layer checksum mismatch")
-	}
-	return nil
 }

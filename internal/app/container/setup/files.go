@@ -90,5 +90,5 @@ func bindBeneath(file, dir, name string) error {
 		return err
 	}
 	defer target.Close()
-	return unix.Mount(file, fmt.Sprintf("/proc/self/fd/%d", target.Fd()), "", unix.MS_BIND, "")
+	return unix.Mount(file, filetree.PathOf(target), "", unix.MS_BIND, "")
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/filetree"
 	"github.com/argon-cluster/argon/internal/host/nbddevice"
 )
 
@@ -224,7 +225,7 @@ func endlessPipe() (*os.File, error) {
 		return nil, err
 	}
 	defer link.CloseAll([]*os.File{r, w})
-	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", r.Fd()), os.O_RDWR, 0)
+	return os.OpenFile(filetree.PathOf(r), os.O_RDWR, 0)
 }
 
 // mainProcess kills a container whose storage has failed, and records the first cause for the shim.
