@@ -3,7 +3,6 @@ package apply
 import (
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -12,15 +11,6 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 )
-
-func sizes(text string) (uint64, error) {
-	n, ok := strings.CutSuffix(text, "MiB")
-	if !ok {
-		return 0, fmt.Errorf("%q: not a size", text)
-	}
-	mib, err := strconv.ParseUint(n, 10, 32)
-	return mib << 20, err
-}
 
 // Each error names its file, document and field.
 func TestReadErrors(t *testing.T) {
@@ -34,7 +24,7 @@ func TestReadErrors(t *testing.T) {
 		{"kind: app\nname: web\nspec: {template: {container: {ulimits: [{hard: -1}, {hard: x}]}}}", `ulimits[1].hard: invalid number "x"`},
 		{"kind: app\nname: web\nspec: {singleton: 1}", "spec.singleton: must be true or false"},
 		{"kind: app\nname: web\nspec:", "spec: value is empty: set it or omit the field"},
-		{"kind: app\nname: web\nspec: {template: {memoryBytes: much}}", `spec.template.memoryBytes: "much": not a size`},
+		{"kind: app\nname: web\nspec: {template: {memoryBytes: much}}", `spec.template.memoryBytes: "much": invalid size`},
 		{"kind: app\nname: web\nspec: {template: {stopTimeout: soon}}", `spec.template.stopTimeout: invalid duration "soon" (want a value such as 10s or 5m)`},
 		{"kind: app\nname: web\nspec: {template: {container: {environment: {A: b}}}}", "spec.template.container.environment: must be a list"},
 		{"kind: app\nname: web\nspec: {template: {container: {environment: [1]}}}", "environment[0]: 1 is not a string: put it in quotes"},
@@ -49,12 +39,12 @@ func TestReadErrors(t *testing.T) {
 		{"kind: network\nname: a\n---\nkind: network\nname: b\n  bad: 1", "f, line 4: "},
 		{"- a", "document must be a map of fields"},
 	} {
-		list, err := Read("f", []byte(tt.text), sizes)
+		list, err := Read("f", []byte(tt.text))
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("Read(%q) = %v, %v; want error %q", tt.text, list, err, tt.want)
 		}
 	}
-	list, err := Read("f", []byte("kind: volume\nname: a\n---\nkind: volume\nname: a\n"), sizes)
+	list, err := Read("f", []byte("kind: volume\nname: a\n---\nkind: volume\nname: a\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +55,7 @@ func TestReadErrors(t *testing.T) {
 
 func read(t *testing.T, text string) *Document {
 	t.Helper()
-	list, err := Read("f", []byte(text), sizes)
+	list, err := Read("f", []byte(text))
 	if err != nil || len(list) != 1 {
 		t.Fatalf("%q: %v, %v", text, list, err)
 	}
@@ -141,7 +131,7 @@ func FuzzRead(f *testing.F) {
 	f.Add(shop)
 	f.Add([]byte("kind: machine\nname: a\nspec: {limits: {diskIops: 5}}\n---\n"))
 	f.Fuzz(func(_ *testing.T, data []byte) {
-		list, _ := Read("f", data, sizes)
+		list, _ := Read("f", data)
 		for _, d := range list {
 			d.Changes(d.Request)
 			d.Merge(schema.New(schema.KindOf(d.Request)))

@@ -45,9 +45,6 @@ type Document struct {
 	leftToCluster []string
 }
 
-// Sizes parses a human-readable size into bytes.
-type Sizes func(string) (uint64, error)
-
 // separator matches the "---" that starts a YAML document. The document's content may follow on the
 // same line.
 var separator = regexp.MustCompile(`(?m)^---(?:[ \t]+|\r?$)`)
@@ -73,8 +70,8 @@ func (p *problems) full() bool { return len(*p) == maxProblems }
 func (p *problems) err() error { return errors.Join(*p...) }
 
 // Read parses the documents of a file. The error lists the invalid documents.
-func Read(file string, data []byte, sizes Sizes) ([]*Document, error) {
-	r := reader{sizes: sizes}
+func Read(file string, data []byte) ([]*Document, error) {
+	var r reader
 	list := r.read(file, data)
 	return list, r.err()
 }
@@ -82,7 +79,6 @@ func Read(file string, data []byte, sizes Sizes) ([]*Document, error) {
 // reader parses the files of one request, which share its limits.
 type reader struct {
 	problems
-	sizes     Sizes
 	budget    parselimit.YAMLBudget
 	documents int
 }
@@ -120,9 +116,9 @@ func (r *reader) read(file string, data []byte) (list []*Document) {
 // with padding, so that the error has the file's line numbers. Padding all documents takes quadratic time.
 func (r *reader) readAt(lines int, text []byte) (*Document, error) {
 	budget := r.budget
-	d, err := readOne(text, r.sizes, &r.budget)
+	d, err := readOne(text, &r.budget)
 	if err != nil && lines > 0 {
-		_, located := readOne(append(bytes.Repeat([]byte("\n"), lines), text...), r.sizes, &budget)
+		_, located := readOne(append(bytes.Repeat([]byte("\n"), lines), text...), &budget)
 		return nil, cmp.Or(located, err)
 	}
 	return d, err
@@ -138,7 +134,7 @@ func blank(part []byte) bool {
 	return true
 }
 
-func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document, error) {
+func readOne(text []byte, budget *parselimit.YAMLBudget) (*Document, error) {
 	value, err := decodeYAML(text, budget)
 	if err != nil {
 		return nil, errors.New(strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " "))
@@ -163,8 +159,7 @@ func readOne(text []byte, sizes Sizes, budget *parselimit.YAMLBudget) (*Document
 	if fields, err = nestFields(d.Request, fields); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
-	t := translator{sizes}
-	if d.present, err = t.message(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
+	if d.present, err = translateMessage(fields, d.Request.ProtoReflect().Descriptor(), ""); err != nil {
 		return nil, fmt.Errorf("%s: %w", d, err)
 	}
 	data, err := json.Marshal(d.present)

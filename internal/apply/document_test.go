@@ -18,7 +18,7 @@ func TestReadSkipsNoDocument(t *testing.T) {
 		"--- " + a + "\r\n---\t" + b,
 		"--- # first\n" + a + "\n...\n--- # second\r\nkind: volume\r\nname: b\r\n...\n# end\n---",
 	} {
-		if list, err := Read("f", []byte(text), sizes); err != nil || len(list) != 2 {
+		if list, err := Read("f", []byte(text)); err != nil || len(list) != 2 {
 			t.Errorf("Read(%q) = %v, %v; want 2 documents", text, list, err)
 		}
 	}
@@ -28,7 +28,7 @@ func TestReadSkipsNoDocument(t *testing.T) {
 		a + "\r---\r" + b + "\r",
 		"  kind: volume\n  name: a\nkind: volume\nname: b\n",
 	} {
-		if list, err := Read("f", []byte(text), sizes); err == nil || !strings.Contains(err.Error(), "after the end of the document") {
+		if list, err := Read("f", []byte(text)); err == nil || !strings.Contains(err.Error(), "after the end of the document") {
 			t.Errorf("Read(%q) = %v, %v; want an error about the second document", text, list, err)
 		}
 	}

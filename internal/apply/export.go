@@ -133,7 +133,7 @@ func exported(f protoreflect.FieldDescriptor) bool {
 	return !schema.IsSecret(f) && !schema.IsOutputOnly(f)
 }
 
-// encodeMessage is the inverse of translator.message. It omits unset fields.
+// encodeMessage is the inverse of translateMessage. It omits unset fields.
 func encodeMessage(m protoreflect.Message) yaml.MapSlice {
 	out, fields := yaml.MapSlice{}, m.Descriptor().Fields()
 	for i := range fields.Len() {

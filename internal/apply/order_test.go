@@ -4,7 +4,7 @@ import "testing"
 
 func TestGroupOwnerIsAppliedFirst(t *testing.T) {
 	const file = "kind: app\nname: billing\nspec: {template: {container: {messagingGroup: shop}}}\n---\nkind: app\nname: shop\nspec: {allowMessaging: [billing]}"
-	list, err := Read("f", []byte(file), sizes)
+	list, err := Read("f", []byte(file))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,6 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
-	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
@@ -76,7 +75,7 @@ func TestApplyPlans(t *testing.T) {
 		},
 		{"kind: floating-ip\nname: site\nspec: {networkId: office, to: {machineId: db}}", "", `network "office" not found in the cluster or the files` + "\n" + `f, line 1: floating-ip site: spec.to.machineId: machine "db" not found`},
 	} {
-		list, err := Read("f", []byte(tt.text), bytesize.Parse)
+		list, err := Read("f", []byte(tt.text))
 		if err == nil {
 			err = Sort(list)
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
-	"github.com/argon-cluster/argon/internal/host/bytesize"
 	"github.com/argon-cluster/argon/internal/image/fetch"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apps"
@@ -66,7 +65,7 @@ func mutate[Req, Res proto.Message](ctx context.Context, c Service, op func(cont
 // previously defined.
 func Parse(files []*argonv1.ManifestFile, pruning bool) (list []*Document, err error) {
 	var names []string
-	r := reader{sizes: bytesize.Parse}
+	var r reader
 	for _, f := range files {
 		known := len(r.problems)
 		more := r.read(f.GetName(), f.GetContent())

@@ -12,18 +12,17 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/argon-cluster/argon/api/schema"
+	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
 // This file converts the human-readable values in a YAML document to the form that the protobuf
 // schema expects. Each error includes the path of the field.
 
-type translator struct{ sizes Sizes }
-
 const durationName = "google.protobuf.Duration"
 
-// message converts the fields of one message from their YAML form to the form that the protobuf
+// translateMessage converts the fields of one message from their YAML form to the form that the protobuf
 // schema expects. A field may be given by its JSON name or by its protobuf name.
-func (t translator) message(fields map[string]any, d protoreflect.MessageDescriptor, path string) (map[string]any, error) {
+func translateMessage(fields map[string]any, d protoreflect.MessageDescriptor, path string) (map[string]any, error) {
 	present := map[string]any{}
 	for _, key := range slices.Sorted(maps.Keys(fields)) {
 		f := d.Fields().ByJSONName(key)
@@ -36,7 +35,7 @@ func (t translator) message(fields map[string]any, d protoreflect.MessageDescrip
 		if _, twice := present[string(f.Name())]; twice {
 			return nil, fmt.Errorf("%s%s is given twice", path, key)
 		}
-		value, err := t.field(fields[key], f, path+key)
+		value, err := translateField(fields[key], f, path+key)
 		if err != nil {
 			return nil, err
 		}
@@ -52,7 +51,7 @@ func names(d protoreflect.MessageDescriptor) (list []string) {
 	return list
 }
 
-func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
+func translateField(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	switch {
 	case v == nil:
 		return nil, fmt.Errorf("%s: value is empty: set it or omit the field", path)
@@ -63,7 +62,7 @@ func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (a
 		}
 		all := map[string]any{}
 		for _, key := range slices.Sorted(maps.Keys(given)) {
-			one, err := t.value(given[key], f.MapValue(), path+"."+key)
+			one, err := translateValue(given[key], f.MapValue(), path+"."+key)
 			if err != nil {
 				return nil, err
 			}
@@ -78,18 +77,18 @@ func (t translator) field(v any, f protoreflect.FieldDescriptor, path string) (a
 		all := make([]any, len(given))
 		for i, one := range given {
 			var err error
-			if all[i], err = t.value(one, f, fmt.Sprintf("%s[%d]", path, i)); err != nil {
+			if all[i], err = translateValue(one, f, fmt.Sprintf("%s[%d]", path, i)); err != nil {
 				return nil, err
 			}
 		}
 		return all, nil
 	}
-	return t.value(v, f, path)
+	return translateValue(v, f, path)
 }
 
-// value converts a YAML value that is neither a list nor a map to the form that the protobuf schema
+// translateValue converts a YAML value that is neither a list nor a map to the form that the protobuf schema
 // expects.
-func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
+func translateValue(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	text, isText := v.(string)
 	switch f.Kind() {
 	case protoreflect.MessageKind:
@@ -104,7 +103,7 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 		if !ok {
 			return nil, fmt.Errorf("%s: must be a map with the fields %s", path, strings.Join(names(f.Message()), ", "))
 		}
-		return t.message(fields, f.Message(), path+".")
+		return translateMessage(fields, f.Message(), path+".")
 	case protoreflect.EnumKind:
 		return enumValue(text, f.Enum(), path)
 	case protoreflect.BoolKind:
@@ -120,12 +119,12 @@ func (t translator) value(v any, f protoreflect.FieldDescriptor, path string) (a
 			return []byte(text), nil // json.Marshal encodes this as base64, as protojson expects
 		}
 	default:
-		return t.number(v, f, path)
+		return translateNumber(v, f, path)
 	}
 	return v, nil
 }
 
-func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
+func translateNumber(v any, f protoreflect.FieldDescriptor, path string) (any, error) {
 	text := fmt.Sprint(v)
 	if x, ok := v.(float64); ok { // such as 1e9
 		text = strconv.FormatFloat(x, 'f', -1, 64)
@@ -144,7 +143,7 @@ func (t translator) number(v any, f protoreflect.FieldDescriptor, path string) (
 	if !strings.Contains(string(f.Name()), "bytes") {
 		return nil, fmt.Errorf("%s: invalid number %q", path, text)
 	}
-	if n, err = t.sizes(text); err != nil {
+	if n, err = bytesize.Parse(text); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return json.Number(strconv.FormatUint(n, 10)), nil

@@ -17,7 +17,6 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
 	"github.com/argon-cluster/argon/internal/catalog"
-	"github.com/argon-cluster/argon/internal/host/bytesize"
 )
 
 // baseDocuments lists valid YAML documents for each resource kind. To test a field, the test sets
@@ -393,7 +392,7 @@ func TestApplyIsIdempotent(t *testing.T) {
 	// kind accepts it.
 	covered, rejected := map[string]bool{}, map[string][]string{}
 	for _, kind := range sampledKinds {
-		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"), bytesize.Parse)
+		documents, err := apply.Read("test", []byte("{name: a, kind: "+kind+"}"))
 		if err != nil || len(baseDocuments[kind]) == 0 {
 			t.Fatalf("kind %s needs a base document (error: %v)", kind, err)
 		}

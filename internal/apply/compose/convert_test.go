@@ -258,7 +258,7 @@ func TestDocumentsPreserveValues(t *testing.T) {
 			&argonv1.App{Meta: &argonv1.Meta{Name: "a"}, Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: container}}},
 		} {
 			document, _ := apply.Encode(want.(schema.Object), apply.Directives{})
-			got, err := apply.Read("test", document, nil)
+			got, err := apply.Read("test", document)
 			if err != nil || len(got) != 1 || !proto.Equal(got[0].Request, want) {
 				t.Fatalf("%s\nis not read back as %v (error: %v)", document, want, err)
 			}

@@ -106,7 +106,7 @@ func (s *service) applyExtension() {
 	if !s.check(s.key(extensionKey), err) {
 		return
 	}
-	documents, err := apply.Read(extensionKey, text, bytesize.Parse)
+	documents, err := apply.Read(extensionKey, text)
 	if s.check(s.key(), err) {
 		documents[0].Merge(s.app)
 	}
