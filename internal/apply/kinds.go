@@ -54,6 +54,6 @@ func kindNamed(name string) *kind {
 
 // declares reports whether the schema gives an option to the field at a path, or to a message that contains the field.
 func (k kind) declares(path string, option func(protoreflect.FieldDescriptor) bool) bool {
-	contains := func(f schema.Field) bool { return under(path, []string{f.Path}) }
+	contains := func(f schema.Field) bool { return under(path, f.Path) }
 	return slices.ContainsFunc(schema.Fields(schema.New(k.resource), option), contains)
 }

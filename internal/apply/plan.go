@@ -46,9 +46,8 @@ func (s Step) String() string {
 	return fmt.Sprintf("%s: change %s", s.Document, strings.Join(all, ", "))
 }
 
-func under(field string, fields []string) bool {
-	return slices.ContainsFunc(fields, func(f string) bool { return field == f || strings.HasPrefix(field, f+".") })
-}
+// under reports whether a field path is parent itself, or lies inside parent.
+func under(path, parent string) bool { return path == parent || strings.HasPrefix(path, parent+".") }
 
 // Plan returns the necessary steps in execution order. The error lists the problems.
 func (p *State) Plan(desired []*Document) ([]Step, error) { return p.plan(desired, desired) }

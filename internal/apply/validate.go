@@ -147,6 +147,6 @@ func (d *Document) defaultedLists() (warnings []string) {
 // includes reports whether a resource has all values that another populates at or below a path.
 func includes(have, want schema.Object, path string) bool {
 	return !slices.ContainsFunc(schema.PopulatedPaths(want.ProtoReflect(), ""), func(populated string) bool {
-		return under(populated, []string{path}) && !schema.EqualAt(have, want, populated)
+		return under(populated, path) && !schema.EqualAt(have, want, populated)
 	})
 }

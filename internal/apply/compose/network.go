@@ -112,13 +112,11 @@ func (c *converter) addOverlay(origin, name string, overlay *argonv1.Overlay, la
 	c.add(origin, &argonv1.Network{Meta: meta, Spec: spec}, apply.Directives{})
 }
 
-// connectPrivately connects services to a new network without outbound access.
-func (c *converter) connectPrivately(origin, name string, services ...*service) {
+// connectPrivately connects a service to a new network without outbound access.
+func (c *converter) connectPrivately(origin, name string, s *service) {
 	c.addOverlay(origin, name, &argonv1.Overlay{Isolated: true}, nil)
-	for _, s := range services {
-		if !s.isIn(name) {
-			s.template.Networks = append(s.template.Networks, &argonv1.NetworkInterface{NetworkId: name})
-		}
+	if !s.isIn(name) {
+		s.template.Networks = append(s.template.Networks, &argonv1.NetworkInterface{NetworkId: name})
 	}
 }
 
