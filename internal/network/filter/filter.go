@@ -243,7 +243,8 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 // seen them. A bridge passes on the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1) in that way. In the ARP family,
 // the input hook has the number of the prerouting hook.
 func dropUnbridged(c *nftables.Conn, t *nftables.Table) {
-	filterChain(c, t, "unbridged", nftables.ChainHookPrerouting, nftables.ChainPriorityRef(*nftables.ChainPriorityConntrackDefrag-1)).add(join(from(taps), drop))
+	beforeDefrag := *nftables.ChainPriorityConntrackDefrag - 1
+	filterChain(c, t, "unbridged", nftables.ChainHookPrerouting, &beforeDefrag).add(join(from(taps), drop))
 }
 
 // senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to
@@ -350,7 +351,8 @@ func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 			}
 		}
 	}
-	filterChain(c, t, "user_mode", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
+	output := filterChain(c, t, "user_mode", nftables.ChainHookOutput, nftables.ChainPriorityFilter)
+	output.add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
 }
 
 // sentByHypervisor matches a packet whose socket belongs to the Unix user of a machine.

@@ -35,7 +35,6 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	if err != nil {
 		return err
 	}
-
 	untrack, told := exprs{&expr.Notrack{}}, v.result()
 	receiver, speaks := v.key(v.destination), v.key(v.source)
 	arrives := filterChain(c, t, "arrives", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
