@@ -152,7 +152,7 @@ func (p *Planner) waitsForDependencies(app *catalogv1.App, instances map[uint32]
 	started := func(m *catalogv1.Machine) bool {
 		return record.ToRun(m) || app.GetRun() > 0 && m.GetInstanceOf().GetRun() == app.GetRun()
 	}
-	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || slices.ContainsFunc(values(instances), started) {
+	if app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING || slices.ContainsFunc(slices.Collect(maps.Values(instances)), started) {
 		return false
 	}
 	what := appplan.WaitingFor(p.st, app)

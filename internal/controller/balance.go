@@ -84,7 +84,7 @@ func (p *Planner) balance() []Action {
 		p.move(m)
 	}
 	if even && !holds.Soon && p.st.Cluster.GetRebalanceRequested() != nil {
-		p.endBalancing()
+		p.act(Action{Why: "rebalancing complete", Balanced: true})
 	}
 	return p.actions
 }
@@ -164,9 +164,4 @@ func (p *Planner) moveImage(m balance.Move) {
 		Why: fmt.Sprintf("image %s: %s", next.GetMeta().GetName(), message), Put: []proto.Message{next},
 		Events: []*argonv1.Event{record.ImageEvent(next, argonv1.Severity_SEVERITY_INFO, "image-moving", message)},
 	})
-}
-
-// endBalancing marks the one-time rebalance request as complete.
-func (p *Planner) endBalancing() {
-	p.act(Action{Why: "rebalancing complete", Balanced: true})
 }

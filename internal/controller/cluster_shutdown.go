@@ -15,11 +15,9 @@ import (
 	"github.com/argon-cluster/argon/internal/schedule/clustershutdown"
 )
 
-const (
-	// shutdownPollInterval is the time between two checks of a shutdown in progress. A check reads every
-	// machine, so it is not triggered by each change.
-	shutdownPollInterval = 200 * time.Millisecond
-)
+// shutdownPollInterval is the time between two checks of a shutdown in progress. A check reads every
+// machine, so it is not triggered by each change.
+const shutdownPollInterval = 200 * time.Millisecond
 
 // ShutdownLeader advances a cluster shutdown. All fields are required.
 type ShutdownLeader struct {

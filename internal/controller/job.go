@@ -3,6 +3,7 @@ package controller
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -111,7 +112,8 @@ func (p *Planner) maybeStartRun(app *catalogv1.App, instances map[uint32]*catalo
 			return true
 		}
 	}
-	if runs && slices.ContainsFunc(values(instances), func(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }) {
+	assigned := func(m *catalogv1.Machine) bool { return m.GetAssignment().GetServerId() != "" }
+	if runs && slices.ContainsFunc(slices.Collect(maps.Values(instances)), assigned) {
 		for _, m := range instances { // stop the previous run's tasks first
 			p.removeInstance(m)
 		}
@@ -126,14 +128,6 @@ func (p *Planner) maybeStartRun(app *catalogv1.App, instances map[uint32]*catalo
 // needsRerun reports whether another app awaits a job that has changed since its last run.
 func (p *Planner) needsRerun(app *catalogv1.App) bool {
 	return appplan.RunIsOutdated(p.st, app) && len(appplan.Awaiting(p.st, app)) > 0
-}
-
-func values(m map[uint32]*catalogv1.Machine) []*catalogv1.Machine {
-	var list []*catalogv1.Machine
-	for _, v := range m {
-		list = append(list, v)
-	}
-	return list
 }
 
 func (p *Planner) endRun(app *catalogv1.App, failed uint32) {

@@ -3,6 +3,7 @@ package controller
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -287,12 +288,7 @@ func (p *Planner) setWaiting(m *catalogv1.Machine, reason string) {
 	m.Status.BeforeLoss = before
 }
 
+// join joins the parts of a message that are not empty.
 func join(parts ...string) string {
-	var nonEmpty []string
-	for _, s := range parts {
-		if s != "" {
-			nonEmpty = append(nonEmpty, s)
-		}
-	}
-	return strings.Join(nonEmpty, "; ")
+	return strings.Join(slices.DeleteFunc(parts, func(s string) bool { return s == "" }), "; ")
 }

@@ -56,10 +56,6 @@ func leaseTime(st *catalog.State) time.Duration {
 	return record.Lease(st.Cluster.GetSettings())
 }
 
-func (p *Planner) grace() time.Duration {
-	return record.ReplicaGrace(p.st.Cluster.GetSettings())
-}
-
 // due reports whether periodic work is due again. The "last" argument is the recorded time of the
 // last run, and "every" is the interval. A recorded time that is more than one interval in the
 // future must come from a wrong clock, and is ignored.
@@ -115,15 +111,7 @@ func (p *Planner) lostPastGrace(serverID string) bool {
 		return true
 	}
 	since, lost := p.seen.Lost[serverID]
-	if !lost {
-		return false
-	}
-	end := since.Add(p.grace())
-	if p.now.Before(end) {
-		p.at(end)
-		return false
-	}
-	return true
+	return lost && p.elapsed(record.ReplicaGrace(p.st.Cluster.GetSettings())-p.now.Sub(since))
 }
 
 // usage handles a server's usage record. If the server has been removed, it plans the deletion of

@@ -55,7 +55,7 @@ func (p *Planner) volumeSettled(v *catalogv1.Volume) bool {
 
 // status deletes a volume's status record once the volume is no longer attached. That record holds
 // the last report of the volume's primary.
-func (p *Planner) status(s *argonv1.PrimaryStatus) {
+func (p *Planner) status(*argonv1.PrimaryStatus) {
 	volumeID := p.subject.ID
 	if v := p.st.Volumes.Get(volumeID); v.GetAttachment() == nil {
 		p.act(Action{Why: "clear the status of a detached volume", ClearStatus: volumeID})

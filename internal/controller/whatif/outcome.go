@@ -1,8 +1,6 @@
 package whatif
 
 import (
-	"math"
-
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/balance"
@@ -68,7 +66,7 @@ func (p *Simulation) Outcome() Outcome {
 			disk, ofDisk = disk+load.Disk*float64(all.GetDiskBytes()), ofDisk+float64(all.GetDiskBytes())
 		}
 	}
-	o.Memory, o.Disk = memory/math.Max(1, ofMemory), disk/math.Max(1, ofDisk)
+	o.Memory, o.Disk = memory/max(1, ofMemory), disk/max(1, ofDisk)
 	o.Score = balance.Score(l.Loads())
 	moves, scores := balance.Forecast(l, maxMoves, balance.Options{Replicas: true})
 	o.Moves, o.BalancedScore = moves[0], scores[0]

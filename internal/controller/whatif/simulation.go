@@ -1,6 +1,7 @@
 package whatif
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -40,9 +41,7 @@ type Simulation struct {
 func NewSimulation(st *catalog.State, now time.Time) *Simulation {
 	p := &Simulation{State: st.Clone(), planner: controller.NewPlanner(), now: now, changes: catalog.Changes{All: true}}
 	p.State.Cluster = proto.CloneOf(st.Cluster)
-	if p.State.Cluster.Settings == nil {
-		p.State.Cluster.Settings = &argonv1.Settings{}
-	}
+	p.State.Cluster.Settings = cmp.Or(p.State.Cluster.Settings, &argonv1.Settings{})
 	p.State.Cluster.Settings.ScrubOff = true // there are no disks to scrub
 	// Pretend that the controller first saw these servers an hour ago, so that no server counts as
 	// recently joined.
@@ -99,7 +98,7 @@ const idleStep = 10 * time.Second
 
 // plan runs one pass of the controller and applies the result. It reports whether any record
 // changed.
-func (p *Simulation) plan() (any bool) {
+func (p *Simulation) plan() (wrote bool) {
 	p.seen = p.seen.Observe(p.State, p.now)
 	began := time.Now()
 	plan := p.planner.Plan(p.State, p.changes, p.now, p.seen)
@@ -109,7 +108,7 @@ func (p *Simulation) plan() (any bool) {
 		if p.planner.Done(a); a.EventOnly {
 			continue
 		}
-		any = true
+		wrote = true
 		p.Writes++
 		for _, r := range slices.Concat(a.Create, a.Put) {
 			p.Put(proto.Clone(r))
@@ -118,7 +117,7 @@ func (p *Simulation) plan() (any bool) {
 			p.delete(r)
 		}
 	}
-	return any
+	return wrote
 }
 
 func (p *Simulation) changed(kind, id string) {

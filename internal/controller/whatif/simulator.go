@@ -36,9 +36,8 @@ func (s Simulator) Simulate(ctx context.Context, req *argonv1.SimulateRequest) (
 	bounded, cancel := context.WithTimeout(ctx, simulationTimeout)
 	defer cancel()
 	res, err := Simulate(bounded, st, s.Env.Now(), req)
-	var unknown *UnknownError
-	switch {
-	case errors.As(err, &unknown):
+	switch unknown, isUnknown := errors.AsType[*UnknownError](err); {
+	case isUnknown:
 		return nil, resource.NewError(&argonv1.ErrorDetail{Reason: resource.ReasonNotFound, Kind: "server", Name: unknown.Name}, err)
 	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
 		return nil, resource.Errorf(resource.ReasonTimeout,
