@@ -35,7 +35,7 @@ func main() {
 	parts := c.Jobs("parts")
 	go func() {
 		for {
-			log.Print("worker: ", parts.Work(ctx, count)) // Work returns when the job service is unavailable, so call it again.
+			log.Print("worker: ", parts.Work(ctx, count)) // Work returns after an unexpected error, so call it again.
 			time.Sleep(time.Second)
 		}
 	}()

@@ -450,7 +450,7 @@ func (p *Planner) onLostServer(m *catalogv1.Machine) bool {
 	return on != "" && p.appearsLost(on)
 }
 
-// isSettled reports whether an instance has been healthy for apps.MinHealthyTime. The new instances of an
+// isSettled reports whether an instance has been healthy for appplan.MinHealthyTime. The new instances of an
 // update are timed with the leader's clock. The leader does not observe all other instances, so a wrong
 // clock on their servers can skip or double the wait.
 func (p *Planner) isSettled(app *catalogv1.App, m *catalogv1.Machine) bool {

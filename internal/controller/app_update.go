@@ -153,7 +153,7 @@ func (p *Planner) pauseUpdate(app *catalogv1.App, failure *argonv1.FailedUpdate,
 }
 
 // updateComplete reports whether an app's instances are at its revision. If the app is running, every
-// instance must also exist and have been healthy for apps.MinHealthyTime. A job's revision applies to
+// instance must also exist and have been healthy for appplan.MinHealthyTime. A job's revision applies to
 // the tasks that start later.
 func (p *Planner) updateComplete(app *catalogv1.App, instances []*catalogv1.Machine) bool {
 	running := app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING

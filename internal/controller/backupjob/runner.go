@@ -5,7 +5,7 @@
 // the repository. Snapshots, checkpoints and unfinished volumes name their job, and the controller
 // removes them once it has ended.
 //
-// Decisions about coverage and scheduling belong in package backups.
+// Decisions about coverage and scheduling belong in package backupplan.
 package backupjob
 
 import (

@@ -1,7 +1,7 @@
 // Package subvolumes holds the leader's loops for shares in Ceph stores. One loop makes the subvolumes
 // match their records, and the other evicts the clients of instances that are gone.
 //
-// The Ceph commands belong in volume/ceph/cephfs, and changes to the desired state in ops/shares.
+// The Ceph commands belong in volume/ceph/cephfs, and changes to the desired state in resource/shares.
 package subvolumes
 
 import (

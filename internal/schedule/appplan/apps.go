@@ -2,8 +2,8 @@
 // the spec of each.
 //
 // It contains pure functions of catalog records, and uses no I/O or clocks. Logic shared by
-// instances and machines is elsewhere: the assignment lifecycle in package workload, and server
-// requirements in package machines.
+// instances and machines is elsewhere: the assignment lifecycle and the server requirements are in
+// package workload.
 package appplan
 
 import (

@@ -34,8 +34,8 @@ type Move struct {
 	Worth float64
 	Bytes uint64
 	// FixesRule names the placement rule whose violation the move fixes: "zones" (zone spread),
-	// "apart" (anti-affinity) or "together" (affinity). Such a move is made even if it does not
-	// improve the balance. FixesRule is empty for other moves.
+	// "anti-affinity" or "affinity". Such a move is made even if it does not improve the
+	// balance. FixesRule is empty for other moves.
 	FixesRule string
 	// Effect is unset for a move that fixes a rule or is in progress.
 	Effect Effect

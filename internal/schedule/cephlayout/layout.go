@@ -59,6 +59,7 @@ func ZoneDepth(st *catalog.State, s *catalogv1.Store) int {
 	return 0
 }
 
+// LocationAt returns a server's position in a CRUSH hierarchy whose zones have the given depth.
 func LocationAt(s *argonv1.Server, depth int) deploy.Location {
 	return deploy.LocationOf(s.GetMeta().GetName(), zoneAt(s, depth))
 }

@@ -24,9 +24,9 @@ func Alive(st *catalog.State, serverID string) bool {
 
 // Allocated returns the resources allocated on a server. CPUs and memory cover every machine that
 // is assigned or migrating to the server, whether or not it is running (the controller unassigns
-// stopped machines). Memory also covers Ceph's daemons and reserved huge pages.
-// Disk covers the full size of every replica
-// and image copy, because each may grow to that size. Disk overcommit is unlimited.
+// stopped machines). Memory also covers Ceph's daemons and reserved huge pages. Disk covers the
+// full size of every replica and image copy, because each may grow to that size. Disk overcommit is
+// unlimited.
 func Allocated(st *catalog.State, serverID string) *argonv1.Resources {
 	cpus, memory := allocatedCompute(st, st.Servers.Get(serverID), serverID)
 	return &argonv1.Resources{Cpus: cpus, MemoryBytes: memory, DiskBytes: provisionedDisk(st, serverID)}
