@@ -20,16 +20,18 @@ type condition struct {
 	none error
 }
 
-// conditions returns the conditions that a server must meet to run the workload. If the workload is
-// restricted to a single server, the second result is that server's ID; otherwise it is empty.
-func (d *Demand) conditions(st *catalog.State) (must []condition, only string, err error) {
+// conditions returns the conditions that a server must meet to run the workload. They do not cover d.On.
+func (d *Demand) conditions(st *catalog.State) (must []condition, err error) {
 	add := func(none error, holds func(s *argonv1.Server) bool) {
 		must = append(must, condition{func(c *candidate) bool { return holds(c.server) }, none})
 	}
-	only = d.On
+	needs := func(capability argonv1.Capability, none string) {
+		add(errors.New(none), func(s *argonv1.Server) bool { return record.HasCapability(s, capability) })
+	}
+
 	local, err := pinningVolume(st, d.Volumes)
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
 	if local != nil {
 		home := driver.Home(local)
@@ -101,22 +103,16 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		})
 	}
 	if d.TPM {
-		add(errors.New("no available server can provide a TPM: install swtpm"), func(s *argonv1.Server) bool {
-			return record.HasCapability(s, record.CapTPM)
-		})
+		needs(record.CapTPM, "no available server can provide a TPM: install swtpm")
 	}
 	if d.FaultTolerant {
-		add(errors.New("fault tolerance needs an x86-64 server with Linux 6.7 or later"), func(s *argonv1.Server) bool {
-			return record.HasCapability(s, record.CapFaultTolerance)
-		})
+		needs(record.CapFaultTolerance, "fault tolerance needs an x86-64 server with Linux 6.7 or later")
 	}
 	if d.NFSServer {
-		add(errors.New("no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs"),
-			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSServer) })
+		needs(record.CapNFSServer, "no available server can serve a share: install nfs-ganesha, nfs-ganesha-vfs and xfsprogs")
 	}
 	if d.CephFSGateway {
-		add(errors.New("no available server can serve a share from Ceph: install nfs-ganesha-ceph"),
-			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapCephFSGateway) })
+		needs(record.CapCephFSGateway, "no available server can serve a share from Ceph: install nfs-ganesha-ceph")
 	}
 	if d.CephFSClient {
 		add(errors.New("no available server can mount CephFS: install ceph-common and ceph-fuse on a server with the vote role"),
@@ -125,8 +121,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 			})
 	}
 	if d.NFSClient {
-		add(errors.New("no available server can mount a share: this requires a kernel with the NFS 4 client (module nfsv4)"),
-			func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNFSClient) })
+		needs(record.CapNFSClient, "no available server can mount a share: this requires a kernel with the NFS 4 client (module nfsv4)")
 	}
 	for _, e := range d.ExternalShares {
 		add(fmt.Errorf("no available server has the host path of external share %s", e.GetMeta().GetName()),
@@ -144,7 +139,7 @@ func (d *Demand) conditions(st *catalog.State) (must []condition, only string, e
 		add(fmt.Errorf("%w %s", ErrCPULevel, record.FormatEnum(d.Level)),
 			func(s *argonv1.Server) bool { return !record.ProcessorBelow(s, d.Level) })
 	}
-	return append(must, dedicatedConditions(st, d.Dedicated)...), only, nil
+	return append(must, dedicatedConditions(st, d.Dedicated)...), nil
 }
 
 // accelerated reports whether a server can run the machine without emulation.
@@ -164,7 +159,7 @@ type refusal struct {
 // refusalKey returns the key under which a failure to place this demand is cached. ok is false if
 // the demand has constraints other than resources and the kind of workload, and so cannot be
 // cached.
-func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) {
+func (d *Demand) refusalKey(must []condition) (r refusal, ok bool) {
 	r = refusal{d.Need, d.isContainer(), d.Networks, d.KVM, d.KeepsAcceleration, d.MachineVersion, d.Level, 0}
 	for _, a := range d.HostArchitectures {
 		r.hosts |= 1 << uint32(a)
@@ -175,5 +170,5 @@ func (d *Demand) refusalKey(only string, must []condition) (r refusal, ok bool) 
 			conditions++
 		}
 	}
-	return r, only == "" && len(d.Not) == 0 && len(must) == conditions
+	return r, d.On == "" && len(d.Not) == 0 && len(must) == conditions
 }

@@ -117,35 +117,30 @@ var ErrNoKVM = errors.New("no available server has KVM")
 //   - the server that joined first.
 //
 // The error is a one-line explanation of what did not fit.
-func Place(st *catalog.State, d Demand) (serverID string, err error) {
-	return NewLedger(st).Place(d)
-}
-
-// Place is like the package-level Place, for callers that place several workloads.
 func (l *Ledger) Place(d Demand) (serverID string, err error) {
 	all := l.candidates()
-	must, only, err := d.conditions(l.st)
+	must, err := d.conditions(l.st)
 	if err != nil {
 		return "", err
 	}
-	if only != "" {
-		i := l.at(only)
+	if d.On != "" {
+		i := l.at(d.On)
 		all = all[max(i, 0) : i+1]
 	}
-	kind, plain := d.refusalKey(only, must)
+	kind, plain := d.refusalKey(must)
 	if err := l.refused[kind]; plain && err != nil && !CanRunWorkloads(l.st, d.At) {
 		return "", err
 	}
 	take := l.chooser(&d)
 	defer l.without(take)()
-	if i := l.at(d.First); i >= 0 && only == "" && take.fits(&l.all[i], must) {
+	if i := l.at(d.First); i >= 0 && d.On == "" && take.fits(&l.all[i], must) {
 		return d.First, nil
 	}
 	if take.spreadGroup == nil && take.colocateGroup == nil && len(d.ExternalBridges) == 0 {
 		// Without groups or external bridges, volume locality is the top criterion, so try the servers with replicas first.
 		var near []candidate
 		for _, n := range take.near {
-			if n.place >= 0 && (only == "" || only == l.all[n.place].id()) {
+			if n.place >= 0 && (d.On == "" || d.On == l.all[n.place].id()) {
 				near = append(near, l.all[n.place])
 			}
 		}

@@ -38,8 +38,8 @@ func (l *Ledger) Margin() *Margin {
 // Add includes a workload that would have to restart on another server if its current server
 // failed.
 func (m *Margin) Add(d Demand) {
-	must, only, _ := d.conditions(m.ledger.st) // Margin.Covers reports this error later.
-	kind := kindOfDemand{Need: d.Need, only: only}
+	must, _ := d.conditions(m.ledger.st) // Margin.Covers reports this error later.
+	kind := kindOfDemand{Need: d.Need, only: d.On}
 	for _, c := range must {
 		kind.conditions += c.none.Error()
 	}
@@ -88,8 +88,8 @@ func (m *Margin) Covers(groups [][]string, n int) bool {
 	cpus, _ := sums(func(i int) float64 { return m.cpus[i] })
 	memory, _ := sums(func(i int) float64 { return m.memory[i] })
 	for _, d := range m.kinds {
-		must, only, err := d.conditions(m.ledger.st)
-		if err != nil || only != "" || d.Dedicated != nil { // The proof covers only CPUs and memory.
+		must, err := d.conditions(m.ledger.st)
+		if err != nil || d.On != "" || d.Dedicated != nil { // The proof covers only CPUs and memory.
 			return false
 		}
 		t := &chooser{Demand: &d, memory: [2]uint64{d.MemoryBytes + d.EmulatedBytes, d.MemoryBytes + d.OverheadBytes}, at: -1}

@@ -288,7 +288,7 @@ func TestPlace(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture()
 			m := tt.cluster(f)
-			got, err := Place(f.now(), f.demandOf(m))
+			got, err := NewLedger(f.now()).Place(f.demandOf(m))
 			if fmt.Sprint(err) != cmpErr(tt.err) || got != tt.want {
 				t.Errorf("got %q, %v; want %q, %v", got, err, tt.want, cmpErr(tt.err))
 			}
@@ -572,7 +572,7 @@ func TestSuitableServers(t *testing.T) {
 		{"ineligible preferred server", Demand{First: "c", Zone: "x"}, "a", ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if got, err := Place(f.now(), tt.demand); got != tt.want || fmt.Sprint(err) != cmpErr(tt.err) {
+			if got, err := NewLedger(f.now()).Place(tt.demand); got != tt.want || fmt.Sprint(err) != cmpErr(tt.err) {
 				t.Errorf("got %q, %v; want %q, %v", got, err, tt.want, cmpErr(tt.err))
 			}
 		})
@@ -610,11 +610,11 @@ func TestMissingShareSoftware(t *testing.T) {
 	} {
 		f := newFixture()
 		f.server("a", "")
-		if _, err := Place(f.now(), tt.demand); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := NewLedger(f.now()).Place(tt.demand); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error that names %s", err, want)
 		}
 		record.SetCapability(f.server("b", ""), tt.needs, true)
-		if got, err := Place(f.now(), tt.demand); got != "b" {
+		if got, err := NewLedger(f.now()).Place(tt.demand); got != "b" {
 			t.Errorf("with %s on server b: got %q, %v", want, got, err)
 		}
 	}

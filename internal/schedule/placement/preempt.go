@@ -16,14 +16,14 @@ import (
 // The cost is linear in the number of machines on suitable servers.
 func (l *Ledger) Preempt(d Demand, mayStop func(*catalogv1.Machine) bool) (serverID string, others []*catalogv1.Machine) {
 	all := l.candidates()
-	must, only, err := d.conditions(l.st)
+	must, err := d.conditions(l.st)
 	if err != nil {
 		return "", nil
 	}
 	t, least := l.chooser(&d), preemptionCost{}
 	for i := range all {
 		c := &all[i]
-		if only != "" && only != c.id() || !t.suits(c, must) {
+		if d.On != "" && d.On != c.id() || !t.suits(c, must) {
 			continue
 		}
 		stopped, cost := l.selectVictims(t, c, mayStop)

@@ -46,8 +46,8 @@ func TestMachinesNeverExceedCapacity(t *testing.T) {
 					MemoryBytes: rapid.Uint64Range(1, 30).Draw(t, "mem") * 100 * mib,
 				},
 			}
-			id, err := Place(f.now(), f.demandOf(m))
-			if again, _ := Place(f.now(), f.demandOf(m)); again != id {
+			id, err := NewLedger(f.now()).Place(f.demandOf(m))
+			if again, _ := NewLedger(f.now()).Place(f.demandOf(m)); again != id {
 				t.Fatalf("placed on %q, then on %q", id, again)
 			}
 			if err != nil {

@@ -295,12 +295,12 @@ func (want Replicas) missing(open []*candidate, found int) error {
 	case len(open) == 0 && len(want.Stay) == 0:
 		return errors.New("no live server can store volumes")
 	case len(open) < want.Count:
-		have := ""
+		have, alive := "", len(open)+len(want.Stay)
 		if want.OnlyNear {
 			have = " and have the volume's base"
 		}
-		return fmt.Errorf("%s would need %s that are alive%s; there %s",
-			english.Plural(total, "replica", ""), english.Plural(total, "server", ""), have, isAre(len(open)+len(want.Stay)))
+		return fmt.Errorf("%s would need %s that are alive%s; there %s %d",
+			english.Plural(total, "replica", ""), english.Plural(total, "server", ""), have, english.PluralWord(alive, "is", "are"), alive)
 	}
 	able := slices.DeleteFunc(slices.Clone(open), func(c *candidate) bool { return !CanHold(c.server, want.SizeBytes) })
 	if len(able) == 0 {
@@ -313,7 +313,7 @@ func (want Replicas) missing(open []*candidate, found int) error {
 	}
 	if len(able) < want.Count {
 		return fmt.Errorf("only %s of the %d needed %s a file system that can hold a volume of %s",
-			english.Plural(len(able), "server", ""), want.Count, hasHave(len(able)), humanize.IBytes(want.SizeBytes))
+			english.Plural(len(able), "server", ""), want.Count, english.PluralWord(len(able), "has", "have"), humanize.IBytes(want.SizeBytes))
 	}
 	if found == 0 {
 		most := slices.MaxFunc(open, func(a, b *candidate) int { return cmp.Or(cmp.Compare(a.disk, b.disk), byName(b, a)) })
@@ -321,19 +321,5 @@ func (want Replicas) missing(open []*candidate, found int) error {
 			humanize.IBytes(want.minFreeBytes()), humanize.IBytes(most.disk), most.name())
 	}
 	return fmt.Errorf("only %s of the %d needed %s %s of disk free",
-		english.Plural(found, "server", ""), want.Count, hasHave(found), humanize.IBytes(want.minFreeBytes()))
-}
-
-func isAre(n int) string {
-	if n == 1 {
-		return "is 1"
-	}
-	return fmt.Sprintf("are %d", n)
-}
-
-func hasHave(n int) string {
-	if n == 1 {
-		return "has"
-	}
-	return "have"
+		english.Plural(found, "server", ""), want.Count, english.PluralWord(found, "has", "have"), humanize.IBytes(want.minFreeBytes()))
 }
