@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -314,10 +315,7 @@ func (t *Tree) all() []string {
 	if t.dirs.V2 != "" {
 		dirs = append(dirs, t.dirs.V2)
 	}
-	for _, dir := range t.dirs.V1 {
-		dirs = append(dirs, dir)
-	}
-	return dirs
+	return slices.AppendSeq(dirs, maps.Values(t.dirs.V1))
 }
 
 // sweep kills the processes and removes the groups left by an earlier process.

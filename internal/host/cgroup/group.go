@@ -85,17 +85,14 @@ func (g *Group) Start(attr *syscall.SysProcAttr, start func() error) error {
 
 // Set applies the limits, skipping those that the host does not support.
 func (g *Group) Set(l Limits) error {
-	var errs error
-	for _, f := range append(limitFiles(l, g.tree.dirs, g.tree.cpu, g.tree.memory), pidsFiles(l, g.tree.dirs, g.tree.pids)...) {
-		errs = errors.Join(errs, write(filepath.Join(f.dir, g.name), f.name, f.value))
-	}
-	return errs
+	return g.writeLimits(append(limitFiles(l, g.tree.dirs, g.tree.cpu, g.tree.memory), pidsFiles(l, g.tree.dirs, g.tree.pids)...))
 }
 
 // SetCPU applies only the CPU limits.
-func (g *Group) SetCPU(l Limits) error {
-	var errs error
-	for _, f := range cpuFiles(l, g.tree.dirs, g.tree.cpu) {
+func (g *Group) SetCPU(l Limits) error { return g.writeLimits(cpuFiles(l, g.tree.dirs, g.tree.cpu)) }
+
+func (g *Group) writeLimits(files []limitFile) (errs error) {
+	for _, f := range files {
 		errs = errors.Join(errs, write(filepath.Join(f.dir, g.name), f.name, f.value))
 	}
 	return errs
@@ -115,57 +112,44 @@ func limitFiles(l Limits, d Dirs, hasCPU, hasMemory bool) []limitFile {
 
 func cpuFiles(l Limits, d Dirs, has bool) []limitFile {
 	number := func(n int64) string { return strconv.FormatInt(n, 10) }
-	weight := int64(l.CPUWeight)
-	if weight == 0 {
-		weight = 100
-	}
-	quota := int64(l.CPUPercent) * cpuPeriod / 100
-	var files []limitFile
+	weight, quota := int64(cmp.Or(l.CPUWeight, 100)), uint64(l.CPUPercent)*cpuPeriod/100
 	switch v1 := d.V1[cpu]; {
 	case v1 != "":
-		if quota == 0 {
-			quota = -1
+		return []limitFile{
+			{v1, "cpu.cfs_period_us", number(cpuPeriod)},
+			{v1, "cpu.cfs_quota_us", limitValue(quota, "-1")},
+			{v1, "cpu.shares", number(max(2, weight*1024/100))},
 		}
-		files = append(
-			files, limitFile{v1, "cpu.cfs_period_us", number(cpuPeriod)}, limitFile{v1, "cpu.cfs_quota_us", number(quota)},
-			limitFile{v1, "cpu.shares", number(max(2, weight*1024/100))},
-		)
 	case has:
-		most := "max"
-		if quota > 0 {
-			most = number(quota)
-		}
-		files = append(
-			files, limitFile{d.V2, "cpu.max", most + " " + number(cpuPeriod)}, limitFile{d.V2, "cpu.weight", number(weight)},
-		)
+		most := limitValue(quota, "max")
+		return []limitFile{{d.V2, "cpu.max", most + " " + number(cpuPeriod)}, {d.V2, "cpu.weight", number(weight)}}
 	}
-	return files
+	return nil
 }
 
 func memoryFiles(l Limits, d Dirs, has bool) []limitFile {
-	var files []limitFile
 	switch v1 := d.V1[memory]; {
-	case v1 != "" && l.MemoryBytes == 0:
-		files = append(files, limitFile{v1, "memory.limit_in_bytes", "-1"})
 	case v1 != "":
-		files = append(files, limitFile{v1, "memory.limit_in_bytes", strconv.FormatUint(l.MemoryBytes, 10)})
-	case has && l.MemoryBytes == 0:
-		files = append(files, limitFile{d.V2, "memory.max", "max"})
+		return []limitFile{{v1, "memory.limit_in_bytes", limitValue(l.MemoryBytes, "-1")}}
 	case has:
-		files = append(files, limitFile{d.V2, "memory.max", strconv.FormatUint(l.MemoryBytes, 10)})
+		return []limitFile{{d.V2, "memory.max", limitValue(l.MemoryBytes, "max")}}
 	}
-	return files
+	return nil
 }
 
 func pidsFiles(l Limits, d Dirs, has bool) []limitFile {
 	if !has {
 		return nil
 	}
-	value := "max"
-	if l.Pids != 0 {
-		value = strconv.FormatUint(uint64(l.Pids), 10)
+	return []limitFile{{cmp.Or(d.V1[pidsController], d.V2), "pids.max", limitValue(uint64(l.Pids), "max")}}
+}
+
+// limitValue formats a limit. unlimited is the interface file's notation for the limit 0.
+func limitValue(n uint64, unlimited string) string {
+	if n == 0 {
+		return unlimited
 	}
-	return []limitFile{{cmp.Or(d.V1[pidsController], d.V2), "pids.max", value}}
+	return strconv.FormatUint(n, 10)
 }
 
 // maxKillRounds bounds the number of passes that kill the processes in a v1 cgroup. Frozen tasks
@@ -288,10 +272,7 @@ func (g *Group) remove() bool {
 func (g *Group) empty() bool {
 	for _, dir := range append(g.dirs(), g.ioGroup().dirs()...) {
 		pids, err := processes(dir)
-		if err != nil && ignoreNotExist(err) != nil {
-			return false
-		}
-		if slices.ContainsFunc(pids, isAlive) {
+		if ignoreNotExist(err) != nil || slices.ContainsFunc(pids, isAlive) {
 			return false
 		}
 	}
