@@ -112,9 +112,7 @@ func (b *Ballast) Run(ctx context.Context) error {
 			failed = err.Error()
 			b.log.Error("failed to reserve disk space for the catalog", "err", err)
 		}
-		select {
-		case <-time.After(backoff.UntilNextTick(ballastTick)):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, backoff.UntilNextTick(ballastTick)) != nil {
 			return nil
 		}
 	}

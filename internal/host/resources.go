@@ -1,8 +1,6 @@
 package host
 
 import (
-	"bufio"
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -75,9 +73,8 @@ func largestFile(dir string) (uint64, error) {
 
 // parseMeminfo parses /proc/meminfo and returns sizes in bytes.
 func parseMeminfo(b []byte) (total, available uint64, err error) {
-	lines := bufio.NewScanner(bytes.NewReader(b))
-	for lines.Scan() {
-		name, rest, _ := strings.Cut(lines.Text(), ":")
+	for line := range strings.Lines(string(b)) {
+		name, rest, _ := strings.Cut(line, ":")
 		n, err := strconv.ParseUint(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 54)
 		if err != nil {
 			continue
@@ -90,7 +87,7 @@ func parseMeminfo(b []byte) (total, available uint64, err error) {
 		}
 	}
 	if total == 0 {
-		return 0, 0, fmt.Errorf("parse /proc/meminfo: missing MemTotal")
+		return 0, 0, errors.New("parse /proc/meminfo: missing MemTotal")
 	}
 	return total, available, nil
 }

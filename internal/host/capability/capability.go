@@ -52,8 +52,14 @@ func Cache(probe func() bool) func() bool {
 }
 
 // SysResource reports whether this process has CAP_SYS_RESOURCE, which root may lack in a sandbox.
-func SysResource() bool {
+func SysResource() bool { return isEffective(unix.CAP_SYS_RESOURCE) }
+
+// SysAdmin reports whether this process has CAP_SYS_ADMIN, which root may lack in a container.
+func SysAdmin() bool { return isEffective(unix.CAP_SYS_ADMIN) }
+
+// isEffective supports the capabilities below 32.
+func isEffective(capability uint) bool {
 	var sets [2]unix.CapUserData
 	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
-	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
+	return err == nil && sets[0].Effective&(1<<capability) != 0
 }

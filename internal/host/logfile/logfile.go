@@ -5,6 +5,7 @@
 package logfile
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -51,7 +52,7 @@ func newWriter(dir string, out io.Writer, size int64) *Writer {
 // causes lines to be dropped from the files.
 func (w *Writer) Write(p []byte) (int, error) {
 	select {
-	case w.queue <- append([]byte(nil), p...):
+	case w.queue <- bytes.Clone(p):
 	default:
 	}
 	return w.out.Write(p)

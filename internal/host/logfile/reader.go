@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // pollInterval is how often a log file is checked for new data when Query.Follow is set.
@@ -70,13 +72,8 @@ func ReadWithCursors(ctx context.Context, dir string, q Query, onStart func(Curs
 				return err
 			}
 		}
-		if !q.Follow {
+		if !q.Follow || backoff.Sleep(ctx, pollInterval) != nil {
 			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(pollInterval):
 		}
 		if lines, err = t.read(); err != nil {
 			return err

@@ -324,7 +324,7 @@ func run(ctx context.Context, tool string, args []string, secrets ...string) (st
 }
 
 func exitStatus(err error) int {
-	if exit := new(exec.ExitError); errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode()
 	}
 	return 0

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 )
 
@@ -88,10 +89,9 @@ func (s *Services) Set(group string, desired []Service) (stopping []string) {
 		if r.group == group && !slices.ContainsFunc(desired, matches) {
 			r.Command = nil // A stopping service matches no later request.
 			r.stop()
-			select {
-			case <-r.done:
+			if chans.IsClosed(r.done) {
 				delete(s.running, id)
-			default:
+			} else {
 				stopping = append(stopping, id)
 			}
 		}
@@ -134,7 +134,7 @@ func (s *Services) supervise(ctx context.Context, service Service) {
 			failures = 1
 		}
 		s.log.Warn("service exited; restarting", "id", service.ID, "err", err, "log", service.LogDir)
-		if backoff.Sleep(ctx, serviceBackoff.After(failures)) != nil {
+		if serviceBackoff.Wait(ctx, failures) != nil {
 			return
 		}
 	}

@@ -16,6 +16,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/capability"
 )
 
 // firstUser and userCount define the UID range for sandboxes. The range starts directly above the
@@ -99,7 +101,7 @@ func (s *Sandbox) Command(ctx context.Context, name string, args ...string) *exe
 	}
 	cmd.Env, cmd.Dir = []string{}, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: s.id, Gid: s.id}}
-	if canCreateNamespaces() {
+	if capability.SysAdmin() { // Creating namespaces requires it.
 		// The PID namespace also ensures that the program's descendants are killed when it exits.
 		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWIPC
 	}
@@ -114,14 +116,6 @@ func noNewPrivs() []string {
 		return nil
 	}
 	return []string{path, "--no-new-privs"}
-}
-
-// canCreateNamespaces reports whether this process has CAP_SYS_ADMIN. Even root can lack that
-// capability in a container.
-func canCreateNamespaces() bool {
-	var caps [2]unix.CapUserData
-	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0])
-	return err == nil && caps[0].Effective&(1<<unix.CAP_SYS_ADMIN) != 0
 }
 
 // Close makes the granted files private again and closes them.

@@ -2,6 +2,7 @@
 package signals
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -9,38 +10,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// rtMin and rtMax are the first and the last real-time signal.
+const rtMin, rtMax = 34, 64
+
 // Number parses a signal given as, for example, SIGTERM, TERM, 15 or RTMIN+3. An empty name means
 // SIGTERM.
 func Number(name string) (unix.Signal, error) {
 	if name == "" {
 		return unix.SIGTERM, nil
 	}
-	if n, err := strconv.Atoi(name); err == nil && n > 0 && n <= 64 {
+	if n, err := strconv.Atoi(name); err == nil && n > 0 && n <= rtMax {
 		return unix.Signal(n), nil
 	}
-	upper := strings.ToUpper(name)
-	if n := unix.SignalNum("SIG" + strings.TrimPrefix(upper, "SIG")); n != 0 {
+	bare := strings.TrimPrefix(strings.ToUpper(name), "SIG")
+	if n := unix.SignalNum("SIG" + bare); n != 0 {
 		return n, nil
 	}
+
 	// Real-time signals are named by their offset from either end of the range.
-	from, rest := 34, strings.TrimPrefix(upper, "SIG")
-	switch {
-	case strings.HasPrefix(rest, "RTMIN"):
-		rest = strings.TrimPrefix(rest, "RTMIN")
-	case strings.HasPrefix(rest, "RTMAX"):
-		from, rest = 64, strings.TrimPrefix(rest, "RTMAX")
-	default:
-		rest = "?"
-	}
-	offset := 0
-	if rest != "" {
-		var err error
-		if offset, err = strconv.Atoi(rest); err != nil {
-			return 0, fmt.Errorf("unknown signal %q", name)
+	for prefix, from := range map[string]int{"RTMIN": rtMin, "RTMAX": rtMax} {
+		rest, ok := strings.CutPrefix(bare, prefix)
+		offset, err := strconv.Atoi(cmp.Or(rest, "0"))
+		if n := from + offset; ok && err == nil && n >= rtMin && n <= rtMax {
+			return unix.Signal(n), nil
 		}
-	}
-	if n := from + offset; n >= 34 && n <= 64 {
-		return unix.Signal(n), nil
 	}
 	return 0, fmt.Errorf("unknown signal %q", name)
 }
