@@ -89,7 +89,7 @@ func (r *remote) dial(ctx context.Context, network, _ string) (net.Conn, error) 
 	if len(failures) == 1 {
 		return nil, failures[0]
 	}
-	return nil, &UnreachableError{At: strings.Join(r.addresses, ", "), Err: oneLine(failures)}
+	return nil, &UnreachableError{At: strings.Join(r.addresses, ", "), Err: multiError(failures)}
 }
 
 // dialOne connects and completes the TLS handshake, because a frozen host accepts TCP connections
@@ -115,13 +115,10 @@ func (r *remote) dialOne(ctx context.Context, network, address string, bound tim
 // multiError formats several errors on one line.
 type multiError []error
 
-func oneLine(errs []error) error { return multiError(errs) }
-
 func (m multiError) Error() string {
 	var all []string
 	for _, err := range m {
-		var unreachable *UnreachableError
-		if errors.As(err, &unreachable) {
+		if unreachable, ok := errors.AsType[*UnreachableError](err); ok {
 			err = unreachable.Err
 		}
 		all = append(all, err.Error())

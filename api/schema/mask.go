@@ -49,15 +49,14 @@ func IsWritable(path string) bool {
 // messages, except those that represent a single value, such as a timestamp.
 func PopulatedPaths(m protoreflect.Message, prefix string) []string {
 	var paths []string
-	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+	for f, v := range m.Range {
 		path := prefix + string(f.Name())
 		if isLeafField(f) {
 			paths = append(paths, path)
 		} else {
 			paths = append(paths, PopulatedPaths(v.Message(), path+".")...)
 		}
-		return true
-	})
+	}
 	slices.Sort(paths)
 	return paths
 }
