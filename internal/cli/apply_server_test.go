@@ -87,7 +87,7 @@ func startAPIServer(t *testing.T) *apiServer {
 	store, err := catalog.Create(t.Context(), etcd, &argonv1.Cluster{Id: "C", Name: "test", SecretKeyId: keyID})
 	s.must(err)
 	view := catalog.NewView(store, log)
-	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
+	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images")})
 	s.must(err)
 	s.parts = &resource.Env{
 		Hasher:   authn.NewHasher(),

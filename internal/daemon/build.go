@@ -161,7 +161,6 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	}
 	m.images, err = image.NewStore(image.Options{
 		Dir: s.paths.images(), HTTP: &http.Client{Transport: downloads}, Free: host.AvailableSpace, Apps: m.appImages,
-		Log: s.Log,
 	})
 	if err != nil {
 		return nil, err

@@ -1,12 +1,12 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -40,7 +40,6 @@ var ErrUnpackLimit = errors.New("that is the cluster's max-unpacked-image settin
 type Options struct {
 	// Dir is the image directory. It is created if it does not exist.
 	Dir string
-	Log *slog.Logger
 	// Tool is the qemu-img executable. It defaults to "qemu-img" from PATH.
 	Tool string
 	// HTTP is the client for downloads. The default client connects only to public addresses.
@@ -55,7 +54,6 @@ type Options struct {
 // and durable. Store is safe for concurrent use.
 type Store struct {
 	dir  string
-	log  *slog.Logger
 	tool string
 	http *http.Client
 	free func(dir string) (free, total uint64, err error)
@@ -71,10 +69,7 @@ type Store struct {
 
 // NewStore opens an image directory and deletes the temporary files of interrupted imports.
 func NewStore(o Options) (*Store, error) {
-	s := &Store{dir: o.Dir, log: o.Log, tool: o.Tool, http: o.HTTP, free: o.Free, apps: o.Apps, staged: map[string]bool{}}
-	if s.tool == "" {
-		s.tool = "qemu-img"
-	}
+	s := &Store{dir: o.Dir, tool: cmp.Or(o.Tool, "qemu-img"), http: o.HTTP, free: o.Free, apps: o.Apps, staged: map[string]bool{}}
 	if s.http == nil {
 		s.http = &http.Client{Transport: fetch.NewTransport(func() fetch.Policy { return fetch.Policy{} })}
 	}
@@ -121,7 +116,7 @@ func (s *Store) path(id string) (string, error) {
 	if id == "" || strings.ContainsAny(id, "/\x00") || strings.HasPrefix(id, ".") {
 		return "", fmt.Errorf("image id %q: %w", id, fs.ErrInvalid)
 	}
-	return filepath.Join(s.dir, id+suffix), nil
+	return s.Path(id), nil
 }
 
 // Path returns the path of an image's file, for callers that copy it by name. The file may not

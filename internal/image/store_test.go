@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -29,7 +28,7 @@ const mib = 1 << 20
 
 func newStore(t *testing.T, change ...func(*Options)) *Store {
 	t.Helper()
-	o := Options{Dir: filepath.Join(t.TempDir(), "images"), Log: slog.New(slog.DiscardHandler)}
+	o := Options{Dir: filepath.Join(t.TempDir(), "images")}
 	for _, c := range change {
 		c(&o)
 	}

@@ -153,7 +153,7 @@ func newFixture(t *testing.T) *fixture {
 	var done sync.WaitGroup
 	done.Go(func() { _ = w.view.Run(ctx) })
 	t.Cleanup(func() { cancel(); done.Wait() })
-	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images"), Log: log})
+	images, err := image.NewStore(image.Options{Dir: filepath.Join(t.TempDir(), "images")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -52,7 +52,7 @@ func TestImportOfARemoteAppRunsLocally(t *testing.T) {
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
 	b.serve(asServer(New(b.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "A", Serial: "1"}))
 	w.setPeers(onePeer{"B", b.listener})
-	w.env.Images, err = image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log})
+	w.env.Images, err = image.NewStore(image.Options{Dir: t.TempDir()})
 	w.must(err)
 
 	got, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: "new", Format: "raw", Url: "image://app"}, nil)

@@ -50,7 +50,7 @@ func TestCreateMachineFromURL(t *testing.T) {
 			t.Errorf("%q: error %v, want invalid_argument", url, err)
 		}
 	}
-	images, err := image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log, HTTP: origin.Client()})
+	images, err := image.NewStore(image.Options{Dir: t.TempDir(), HTTP: origin.Client()})
 	w.must(err)
 	w.env.Images = images
 	for _, name := range []string{"web", "db"} {
@@ -72,7 +72,7 @@ func TestCloudImages(t *testing.T) {
 		fmt.Fprintf(rw, "%x *wrong.img\n%x  plain.img\nSHA256 (tagged.img) = %x\n", sha256.Sum256(nil), sha512.Sum512(data), sha256.Sum256(data))
 	}))
 	defer origin.Close()
-	images, err := image.NewStore(image.Options{Dir: t.TempDir(), Log: w.env.Log, HTTP: origin.Client()})
+	images, err := image.NewStore(image.Options{Dir: t.TempDir(), HTTP: origin.Client()})
 	w.must(err)
 	w.env.Images = images
 	text := ""

@@ -179,7 +179,7 @@ func (d *daemon) openCatalog(ctx context.Context) error {
 
 func (d *daemon) openDisks(ctx context.Context) (err error) {
 	st, log := d.parts.View.State(), d.parts.Log
-	if d.images, err = image.NewStore(image.Options{Dir: d.path("images"), Apps: registry{}, Log: log}); err != nil {
+	if d.images, err = image.NewStore(image.Options{Dir: d.path("images"), Apps: registry{}}); err != nil {
 		return err
 	}
 	onHost, err := disks.OpenDisks(ctx, d.path("volumes"), log)
