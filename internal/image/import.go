@@ -45,7 +45,7 @@ type Request struct {
 
 // Progress reports the state of a running import.
 type Progress struct {
-	Phase       string // "receiving", "downloading", "converting", "checking"
+	Phase       string // "receiving", "downloading", "unpacking", "converting", "checking"
 	Done, Total int64  // bytes; Total is 0 if unknown
 }
 
@@ -91,8 +91,7 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	if r.Format.IsBootFile() {
 		return s.importBootFile(ctx, id, r, progress)
 	}
-	path, err := s.path(id)
-	if err != nil {
+	if _, err := s.path(id); err != nil {
 		return nil, err
 	}
 	g, err := s.receiveAny(ctx, r, progress)
@@ -114,18 +113,11 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 		return nil, s.wrapNoSpace(err)
 	}
 	defer discard(raw)
-	sum, err := sumFile(ctx, raw, size, func(done int64) { progress(Progress{"checking", done, size}) })
+	head, err := readHead(raw, size)
 	if err != nil {
 		return nil, err
 	}
-	s.mu.Lock()
-	s.staged[id] = true
-	s.mu.Unlock()
-	staged := &Staged{Format: g.Format, Hints: g.Hints, Size: size, SHA256: sum, store: s, id: id}
-	head := make([]byte, min(size, peekSize))
-	if err := readAt(io.NewSectionReader(raw, 0, size), head, 0); err != nil {
-		return nil, errors.Join(fmt.Errorf("read image header: %w", err), staged.Discard())
-	}
+	staged := &Staged{Format: g.Format, Hints: g.Hints}
 	if g.Format == Raw && iso9660.matches(head) {
 		staged.Format = ISO
 	} else if a := g.Model.GetArchitecture(); a != argonv1.Architecture_ARCHITECTURE_UNSPECIFIED {
@@ -133,10 +125,7 @@ func (s *Store) Import(ctx context.Context, id string, r Request, progress func(
 	} else {
 		staged.Architectures = diskArchitecture(head)
 	}
-	if err := s.commit(raw, path); err != nil {
-		return nil, errors.Join(err, staged.Discard())
-	}
-	return staged, nil
+	return s.stage(ctx, id, raw, staged, progress)
 }
 
 // Received is a file that has been received, decompressed and validated, but not converted.

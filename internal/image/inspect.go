@@ -2,6 +2,7 @@ package image
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -90,20 +91,13 @@ func detectFormat(head []byte, want Format) (Format, error) {
 	case known != "" && want == Raw:
 		return "", notImagef("the file is %s, not raw: omit the format to detect it automatically", found)
 	case want != "" && want != Raw:
-		return "", notImagef("the file is not %s: its header indicates %s", want, orUnknown(found))
+		return "", notImagef("the file is not %s: its header indicates %s", want, cmp.Or(found, "an unknown format"))
 	case found != "":
 		return "", notImagef("the file is %s, not a disk that can be imported: use qcow2, raw, vmdk, vdi, vhdx or ova", found)
 	case want == Raw || isDisk(head):
 		return Raw, nil
 	}
 	return "", notImagef("the file is neither qcow2, vmdk, vdi, vhdx or ova, nor a raw disk with a partition table or file system: if it is a raw disk, set the format to raw; for direct kernel boot, set it to kernel or initrd")
-}
-
-func orUnknown(s string) string {
-	if s == "" {
-		return "an unknown format"
-	}
-	return s
 }
 
 type signature struct {

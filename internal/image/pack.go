@@ -153,7 +153,7 @@ func (p *Packed) WriteTo(w io.Writer) (int64, error) {
 	if !p.ova {
 		return io.Copy(w, io.NewSectionReader(p.files[0].file, 0, p.files[0].size))
 	}
-	counted := &countingWriter{w: w}
+	counted := &progressWriter{Writer: w, report: func(int64) {}}
 	archive := tar.NewWriter(counted)
 	for _, f := range p.files {
 		h := &tar.Header{Name: f.name, Mode: 0o644, Size: f.size, Typeflag: tar.TypeReg, Format: tar.FormatUSTAR}
@@ -174,17 +174,6 @@ func (p *Packed) WriteTo(w io.Writer) (int64, error) {
 		}
 	}
 	return counted.n, archive.Close()
-}
-
-type countingWriter struct {
-	w io.Writer
-	n int64
-}
-
-func (c *countingWriter) Write(p []byte) (int, error) {
-	n, err := c.w.Write(p)
-	c.n += int64(n)
-	return n, err
 }
 
 // Close deletes the temporary files.
