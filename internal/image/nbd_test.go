@@ -45,7 +45,7 @@ func TestVolumeRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer g.Close()
-	if err := g.Fill(t.Context(), uri, ignore); err != nil {
+	if err := g.WriteDisk(t.Context(), 0, uri, ignore); err != nil {
 		t.Fatal(err)
 	}
 	for _, format := range []Format{QCOW2, OVA} {

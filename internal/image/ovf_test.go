@@ -95,7 +95,7 @@ func TestOnlyAnEmptyDisk(t *testing.T) {
 	if !slices.Equal(g.Disks(), []int64{3 * mib}) {
 		t.Errorf("unexpected disk sizes %v", g.Disks())
 	}
-	if err := g.Fill(t.Context(), "nbd:unix:/nonexistent", ignore); err != nil {
+	if err := g.WriteDisk(t.Context(), 0, "nbd:unix:/nonexistent", ignore); err != nil {
 		t.Errorf("Fill tried to write a blank disk: %v", err)
 	}
 	g.Close()

@@ -115,7 +115,7 @@ func (i *importer) importImage(ctx context.Context, data io.Reader) (*catalogv1.
 	i.summary = "imported from a " + string(given.Format) + " file"
 	size := RoundUpMiB(uint64(disks[0]))
 	return i.createAndFill(ctx, size, func(ctx context.Context, c resource.Connection) error {
-		return given.Fill(ctx, c.URI(), i.progress)
+		return given.WriteDisk(ctx, 0, c.URI(), i.progress)
 	})
 }
 

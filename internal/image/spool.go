@@ -7,12 +7,6 @@ import (
 	"os"
 )
 
-// Fill writes the single disk in the received file to the NBD export at uri. The export must be
-// zeroed and at least as large as that disk.
-func (g *Received) Fill(ctx context.Context, uri string, progress func(Progress)) error {
-	return g.WriteDisk(ctx, 0, uri, progress)
-}
-
 // Spool is a temporary file for data in transit. It is deleted when closed. Writes fail with
 // ErrNoSpace once the space available to images is exhausted.
 type Spool struct {
