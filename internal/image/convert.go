@@ -93,8 +93,8 @@ func inspect(content *io.SectionReader, d *disk, trusted bool) (uint64, error) {
 // onlyLeaks reports whether qemu-img check exited with status 3, which indicates harmless leaked
 // clusters.
 func onlyLeaks(err error) bool {
-	var exit *exec.ExitError
-	return errors.As(err, &exit) && exit.ExitCode() == 3
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	return ok && exit.ExitCode() == 3
 }
 
 // virtualSize asks QEMU for a disk's size and verifies again that the disk is self-contained.
@@ -132,7 +132,6 @@ func (s *Store) convertTo(ctx context.Context, g *Received, d disk, format strin
 	return s.convert(ctx, args, g.input(d), to, d.virtual, progress)
 }
 
-// convert runs qemu-img convert.
 func (s *Store) convert(ctx context.Context, args []string, from, to operand, size int64, progress func(Progress)) error {
 	stderr, err := s.qemuImg(ctx, args, []operand{from, to}, func(percent float64) {
 		progress(Progress{"converting", int64(float64(size) * percent / 100), size})

@@ -498,8 +498,7 @@ func (s *Store) download(ctx context.Context, address string, checked bool) (io.
 	}
 	res, err := client.Do(req)
 	if err != nil {
-		var failed *url.Error
-		if errors.As(err, &failed) {
+		if failed, ok := errors.AsType[*url.Error](err); ok {
 			failed.URL = fetch.Redact(failed.URL)
 		}
 		return nil, 0, fmt.Errorf("download image: %w", err)

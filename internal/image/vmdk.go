@@ -32,6 +32,11 @@ const (
 	vmdkQEMUDescriptorBytes = 20 * vmdkSector
 )
 
+var (
+	errVMDKBacking   = notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+	errTooManyGrains = notImagef("the vmdk file is damaged: too many tables or grains for its size")
+)
+
 func parseVMDK(b []byte) (vmdkHeader, error) {
 	var h vmdkHeader
 	if len(b) < vmdkSector {
@@ -113,7 +118,7 @@ func checkDescriptor(r io.ReaderAt, size int64, h vmdkHeader) error {
 		return vmdkReadError(err)
 	}
 	if bytes.Contains(here, []byte("parentFileNameHint")) {
-		return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+		return errVMDKBacking
 	}
 	if h.descAt == 0 || h.descSize == 0 || h.descAt > uint64(size)/vmdkSector {
 		return notImagef("the vmdk file is part of a multi-file disk: convert it first with `qemu-img convert -O qcow2`")
@@ -135,10 +140,10 @@ func checkDescriptorText(text string) error {
 		value = strings.Trim(strings.TrimSpace(value), `"`)
 		switch strings.TrimSpace(key) {
 		case "parentFileNameHint":
-			return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+			return errVMDKBacking
 		case "parentCID":
 			if !strings.EqualFold(value, "ffffffff") {
-				return notImagef("the vmdk file needs a backing file: flatten it first with `qemu-img convert -O vmdk`")
+				return errVMDKBacking
 			}
 		case "createType":
 			if value != "monolithicSparse" && value != "streamOptimized" {
@@ -181,7 +186,7 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 				continue
 			}
 			if tablesLeft--; tablesLeft < 0 {
-				return errTooManyGrains()
+				return errTooManyGrains
 			}
 			if err := readAt(r, table, int64(at)*vmdkSector); err != nil {
 				return vmdkReadError(err)
@@ -196,10 +201,6 @@ func checkGrains(r io.ReaderAt, size int64, h vmdkHeader) error {
 	return nil
 }
 
-func errTooManyGrains() error {
-	return notImagef("the vmdk file is damaged: too many tables or grains for its size")
-}
-
 // checkTable validates a grain table and returns its number of grains, which must not exceed limit.
 func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, limit int64) (n int64, err error) {
 	for ; len(table) > 0; table = table[4:] {
@@ -208,7 +209,7 @@ func checkTable(r io.ReaderAt, size int64, h vmdkHeader, table []byte, limit int
 			continue // unallocated or zero grain
 		}
 		if n++; n > limit {
-			return n, errTooManyGrains()
+			return n, errTooManyGrains
 		}
 		end := at*vmdkSector + int64(min(h.grain, h.capacity))*vmdkSector
 		if h.flags&vmdkCompressed != 0 {

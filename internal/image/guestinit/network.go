@@ -132,7 +132,6 @@ func (l lease) apply(nic netlink.Link) error {
 	return writeFile("/etc/resolv.conf", text.String())
 }
 
-// requestDHCP4 requests a DHCPv4 lease.
 func requestDHCP4(ctx context.Context, nic string) (l lease, err error) {
 	c, err := nclient4.New(nic)
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 	"github.com/argon-cluster/argon/internal/image/vmimport/vma"
 )
 
-// maxDescription limits how much of a machine's configuration is read, in bytes.
+// maxDescription limits how much of an OVF descriptor is read, in bytes.
 const maxDescription = 4 << 20
 
 // Machine is a machine being imported. It occupies scratch space until Close.

@@ -32,7 +32,6 @@ const xvaMetadata = "ova.xml"
 
 var errTruncatedXVA = errors.New("the XVA is truncated: export or copy it again")
 
-// xva unpacks an XVA.
 func (m *Machine) xva(ctx context.Context, from io.Reader) error {
 	err := m.unpackXVA(ctx, tar.NewReader(from))
 	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
