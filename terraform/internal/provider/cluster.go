@@ -16,6 +16,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/terraform/internal/attribute"
 )
 
@@ -77,14 +78,7 @@ func (c *cluster) retry(next connect.UnaryFunc) connect.UnaryFunc {
 	}
 }
 
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(pollInterval):
-		return nil
-	}
-}
+func pause(ctx context.Context) error { return backoff.Sleep(ctx, pollInterval) }
 
 func is(err error, reasons ...argonv1.ErrorReason) bool {
 	return slices.Contains(reasons, client.DetailOf(err).GetReason())
