@@ -6,15 +6,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // SetClockOffset steps the wall clock of a server's supervisor and daemon to the real time plus
@@ -33,10 +32,8 @@ func SetClockOffset(ctx context.Context, s *devcluster.Server, offset time.Durat
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("offset the clock of %s by %v: %w", s.Name, offset, err)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -70,14 +67,7 @@ func trySetClockOffset(ctx context.Context, s *devcluster.Server, offset time.Du
 
 // reportedTime returns the Date header of a response from the daemon's admin socket.
 func reportedTime(ctx context.Context, s *devcluster.Server) (time.Time, error) {
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
-	}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://localhost/", nil)
-	if err != nil {
-		return time.Time{}, err
-	}
-	res, err := transport.RoundTrip(req)
+	res, err := requestAdminSocket(ctx, s, http.MethodHead, "/")
 	if err != nil {
 		return time.Time{}, err
 	}

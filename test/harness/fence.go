@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // QEMUs returns a machine's QEMU processes on all servers, including frozen ones.
@@ -41,10 +42,7 @@ func (c *Cluster) WatchExclusive(machine string, every time.Duration) {
 				c.T.Errorf("machine %s executes on %s and %s at the same time", machine, both[0].Server.Name, both[1].Server.Name)
 				return
 			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(every):
-			}
+			_ = backoff.Sleep(ctx, every)
 		}
 	})
 	c.T.Cleanup(func() {

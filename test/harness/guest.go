@@ -9,12 +9,14 @@ import (
 	"net/http"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/cli/devcluster/counter"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // TinyImage returns the path of the minimal test guest image, whose guest increments a counter on
@@ -216,10 +218,7 @@ func (w *Watcher) loop(ctx context.Context, interval time.Duration) {
 		if err == nil {
 			w.record(r)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(interval):
-		}
+		_ = backoff.Sleep(ctx, interval)
 	}
 }
 
@@ -274,7 +273,7 @@ func (w *Watcher) Last() (r counter.Report, ok bool) {
 func (w *Watcher) Reports() []counter.Report {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return append([]counter.Report(nil), w.seen...)
+	return slices.Clone(w.seen)
 }
 
 // Err returns an error if the guest lost a counter value that it had reported as durable.
@@ -290,13 +289,10 @@ func (w *Watcher) Err() error {
 func (w *Watcher) Boots() ([]string, error) {
 	var boots []string
 	for _, s := range w.Reports() {
-		for i, b := range boots {
-			if b == s.Boot && i != len(boots)-1 {
-				return boots, errors.New("boot " + b + " responded after a later one: two instances of the machine ran")
-			}
-		}
-		if len(boots) == 0 || boots[len(boots)-1] != s.Boot {
+		if i := slices.Index(boots, s.Boot); i < 0 {
 			boots = append(boots, s.Boot)
+		} else if i != len(boots)-1 {
+			return boots, errors.New("boot " + s.Boot + " responded after a later one: two instances of the machine ran")
 		}
 	}
 	return boots, nil

@@ -213,19 +213,16 @@ func (c *Cluster) checkLogs() {
 func (c *Cluster) logDiagnostics(ctx context.Context) {
 	for _, s := range c.Servers() {
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
-		if out, err := s.Exec(short, "events"); err == nil {
+		out, err := s.Exec(short, "events")
+		cancel()
+		if err == nil {
 			c.T.Logf("events:\n%s", out)
-			cancel()
 			break
 		}
-		cancel()
 	}
 	for _, s := range c.Servers() {
 		data, _ := os.ReadFile(s.LogPath())
-		if len(data) > 6000 {
-			data = data[len(data)-6000:]
-		}
-		c.T.Logf("%s (%s), log tail:\n%s", s.Name, s.Address, data)
+		c.T.Logf("%s (%s), log tail:\n%s", s.Name, s.Address, data[max(0, len(data)-6000):])
 	}
 }
 
@@ -246,11 +243,7 @@ func (c *Cluster) ByName(name string) *devcluster.Server {
 func (c *Cluster) Other(not ...string) *devcluster.Server {
 	c.T.Helper()
 	for _, s := range c.Servers() {
-		found := false
-		for _, name := range not {
-			found = found || s.Name == name
-		}
-		if !found {
+		if !slices.Contains(not, s.Name) {
 			return s
 		}
 	}
@@ -297,16 +290,14 @@ func (c *Cluster) API(s *devcluster.Server) *client.Client {
 func (c *Cluster) Machine(s *devcluster.Server, name string) (*argonv1.Machine, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Get[*argonv1.Machine](ctx, c.API(s), name)
-	return res, err
+	return client.Get[*argonv1.Machine](ctx, c.API(s), name)
 }
 
 // Volume fetches the API's description of the named volume from server s.
 func (c *Cluster) Volume(s *devcluster.Server, name string) (*argonv1.Volume, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Get[*argonv1.Volume](ctx, c.API(s), name)
-	return res, err
+	return client.Get[*argonv1.Volume](ctx, c.API(s), name)
 }
 
 // Status fetches the cluster's status from a server.
@@ -356,12 +347,7 @@ func (c *Cluster) Running(s *devcluster.Server, machine string, not ...string) s
 			return false
 		}
 		on = m.GetStatus().GetServerName()
-		for _, n := range not {
-			if n == on {
-				return false
-			}
-		}
-		return true
+		return !slices.Contains(not, on)
 	})
 	return on
 }

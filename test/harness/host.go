@@ -3,7 +3,6 @@ package harness
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -63,7 +62,7 @@ func (h DebianHost) Run(t testing.TB, script string) string {
 	defer cancel()
 	out, err := exec.CommandContext(ctx, hostEmulator, args...).CombinedOutput()
 	if said := string(out); err != nil || !strings.Contains(said, scriptEnded+"0") {
-		t.Fatalf("on Debian's kernel: %v\n%s", fmt.Sprint(err), said)
+		t.Fatalf("on Debian's kernel: %v\n%s", err, said)
 	}
 	return string(out)
 }

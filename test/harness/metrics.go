@@ -13,14 +13,7 @@ import (
 // Metrics scrapes a server's metrics.
 func (c *Cluster) Metrics(s *devcluster.Server) string {
 	c.T.Helper()
-	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
-	}}
-	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, "http://argon/metrics", nil)
-	if err != nil {
-		c.T.Fatal(err)
-	}
-	res, err := socket.RoundTrip(req)
+	res, err := requestAdminSocket(c.T.Context(), s, http.MethodGet, "/metrics")
 	if err != nil {
 		c.T.Fatal(err)
 	}
@@ -30,4 +23,15 @@ func (c *Cluster) Metrics(s *devcluster.Server) string {
 		c.T.Fatal(err)
 	}
 	return string(text)
+}
+
+func requestAdminSocket(ctx context.Context, s *devcluster.Server, method, path string) (*http.Response, error) {
+	socket := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", client.SocketPath(s.Dir))
+	}}
+	req, err := http.NewRequestWithContext(ctx, method, "http://argon"+path, nil)
+	if err != nil {
+		return nil, err
+	}
+	return socket.RoundTrip(req)
 }

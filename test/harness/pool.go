@@ -12,6 +12,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 const (
@@ -141,10 +142,8 @@ func reset(ctx context.Context, c *devcluster.Cluster) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, 200*time.Millisecond) != nil {
 			return err
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -68,8 +67,7 @@ var built = struct {
 func (c *Cluster) View(s *devcluster.Server, name string) (*argonv1.App, error) {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Second)
 	defer cancel()
-	res, err := client.Get[*argonv1.App](ctx, c.API(s), name)
-	return res, err
+	return client.Get[*argonv1.App](ctx, c.API(s), name)
 }
 
 // InstanceSocket returns the current path of the named socket of an app instance on a server, or ""
@@ -90,9 +88,7 @@ func InstanceSocket(s *devcluster.Server, instanceID, name string) string {
 func (c *Cluster) Get(url string) string {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 2*time.Second)
 	defer cancel()
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-		return c.DialContext(ctx, network, address)
-	}}
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: c.DialContext}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		c.T.Fatal(err)
