@@ -38,7 +38,7 @@ func (w *World) clientFor(r *argonv1.Server) (_ *clientv3.Client, err error) {
 	return w.shared, nil
 }
 
-// register points a new etcd client at all voters, and records the client so that endServers closes
+// register points a new etcd client at all voters, and records the client so that stopServers closes
 // it.
 func (w *World) register(cli *clientv3.Client, err error) (*clientv3.Client, error) {
 	if err != nil {

@@ -50,11 +50,7 @@ func (w *World) down(ids []string, dead bool) {
 // Restore restarts servers that Kill or Cut has stopped.
 func (w *World) Restore(ids ...string) {
 	w.process.send(voterCommand{Up: ids})
-	withPartLabel(w.running, serversPart, func() {
-		for _, id := range ids {
-			w.servers[id].start()
-		}
-	})
+	w.startServers(ids)
 	w.notifyPeers(ids)
 }
 
@@ -94,11 +90,7 @@ func (w *World) Restart(ctx context.Context, ids ...string) error {
 	for _, id := range ids {
 		w.servers[id].loops.Wait()
 	}
-	withPartLabel(w.running, serversPart, func() {
-		for _, id := range ids {
-			w.servers[id].start()
-		}
-	})
+	w.startServers(ids)
 	for _, id := range ids {
 		for w.firstVoter().view.State().Leases.Get(id).GetRevision() == was[id] {
 			if err := backoff.Sleep(ctx, checkInterval); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
@@ -46,9 +47,7 @@ func fill(ctx context.Context, store *catalog.Store, st *catalog.State) error {
 func create(ctx context.Context, store *catalog.Store, records []proto.Message) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(writers)
-	for len(records) > 0 {
-		some := records[:min(batch, len(records))]
-		records = records[len(some):]
+	for some := range slices.Chunk(records, batch) {
 		g.Go(func() error { return createBatch(ctx, store, some) })
 	}
 	return g.Wait()

@@ -99,14 +99,14 @@ func (s *server) call(ctx context.Context, at *argonv1.Server) (catalog.Stream, 
 // follow receives the catalog records that concern the stub agent's server. It streams them from
 // the same voter or relay that a real catalog.View would choose.
 func (s *stubAgent) follow(ctx context.Context) {
-	tellers := catalog.SourcePicker{ServerID: s.id}
+	sources := catalog.SourcePicker{ServerID: s.id}
 	for ctx.Err() == nil {
 		st := s.w.firstVoter().view.State()
-		at := tellers.Choose(st, time.Now()).GetMeta().GetId()
+		at := sources.Choose(st, time.Now()).GetMeta().GetId()
 		t := &stubStream{server: s, from: s.w.viewOf(at), ctx: ctx, updated: make(chan struct{}, 1)}
 		t.revision.Store(st.Revision)
 		_ = s.w.serve(ctx, at, s.id, t, t) // After any error, another source is tried.
-		tellers.Failed(at, time.Now())
+		sources.Failed(at, time.Now())
 		_ = backoff.Sleep(ctx, rand.N(time.Second))
 	}
 }

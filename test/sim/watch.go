@@ -62,10 +62,7 @@ func (t *watch) invalidate(serverIDs []string) {
 	t.faults++
 	t.dirtyServers = append(t.dirtyServers, serverIDs...)
 	t.mu.Unlock()
-	select {
-	case t.recount <- struct{}{}:
-	default:
-	}
+	notify(t.recount)
 }
 
 func (t *watch) run() {

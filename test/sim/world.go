@@ -162,11 +162,7 @@ func (w *World) begin(ctx context.Context) error {
 		s.up.Store(true)
 	}
 	for ids := range slices.Chunk(slices.Sorted(maps.Keys(w.servers)), startBatchSize) {
-		withPartLabel(w.running, serversPart, func() {
-			for _, id := range ids {
-				w.servers[id].start()
-			}
-		})
+		w.startServers(ids)
 		if err := w.allLive(ctx, ids); err != nil {
 			return err
 		}
@@ -274,6 +270,14 @@ func (w *World) allLive(ctx context.Context, ids []string) error {
 		}
 	}
 	return nil
+}
+
+func (w *World) startServers(ids []string) {
+	withPartLabel(w.running, serversPart, func() {
+		for _, id := range ids {
+			w.servers[id].start()
+		}
+	})
 }
 
 // stopServers stops all simulated servers.
