@@ -1,6 +1,9 @@
 package soak
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // SnapshotModel describes the allowed contents of a snapshot: the state of the Ledger's sectors at
 // some instant while the snapshot was being taken.
@@ -16,15 +19,18 @@ func (l *Ledger) BeginSnapshot() *SnapshotModel {
 	defer l.mu.Unlock()
 	p := &SnapshotModel{ledger: l, cells: make([][]*mark, len(l.cells))}
 	for i := range l.cells {
-		c := &l.cells[i]
-		from := c.oldest()
-		if from < 0 {
-			p.cells[i] = append(p.cells[i], c.flushed)
-		}
-		p.cells[i] = append(p.cells[i], c.later[max(from, 0):]...)
+		p.cells[i] = l.cells[i].candidates()
 	}
 	l.open = append(l.open, p)
 	return p
+}
+
+// candidates returns a new list of the writes whose data the sector can still hold, oldest first.
+func (c *cell) candidates() []*mark {
+	if from := c.oldest(); from >= 0 {
+		return slices.Clone(c.later[from:])
+	}
+	return append([]*mark{c.flushed}, c.later...)
 }
 
 // Close marks the snapshot as taken. Writes that are issued later must not appear in it.
@@ -32,12 +38,7 @@ func (p *SnapshotModel) Close() {
 	l := p.ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i, other := range l.open {
-		if other == p {
-			l.open = append(l.open[:i], l.open[i+1:]...)
-			return
-		}
-	}
+	l.open = slices.DeleteFunc(l.open, func(other *SnapshotModel) bool { return other == p })
 }
 
 // Restore updates the Ledger after an attempt to roll the volume back to the snapshot. The argument
@@ -50,11 +51,8 @@ func (p *SnapshotModel) Restore(sure bool) {
 	for i := range l.cells {
 		c := &l.cells[i]
 		var may []*mark
-		if from := c.oldest(); !sure {
-			if from < 0 {
-				may = append(may, c.flushed)
-			}
-			may = append(may, c.later[max(from, 0):]...)
+		if !sure {
+			may = c.candidates()
 		}
 		may = append(may, p.cells[i]...)
 		c.flushed, c.later = may[0], nil
