@@ -96,7 +96,7 @@ func TestOnlyAnEmptyDisk(t *testing.T) {
 		t.Errorf("unexpected disk sizes %v", g.Disks())
 	}
 	if err := g.WriteDisk(t.Context(), 0, "nbd:unix:/nonexistent", ignore); err != nil {
-		t.Errorf("Fill tried to write a blank disk: %v", err)
+		t.Errorf("WriteDisk tried to write a blank disk: %v", err)
 	}
 	g.Close()
 	if _, err := s.Import(t.Context(), "A", Request{Data: bytes.NewReader(ova)}, ignore); !errors.Is(err, ErrNotImage) {
