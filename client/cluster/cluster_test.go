@@ -1,9 +1,14 @@
 package cluster_test
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -185,4 +190,65 @@ func TestWork(t *testing.T) {
 	}(), time.Minute); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("queue is not empty: %v", err)
 	}
+}
+
+// A listing is in the order of its keys, and one revision can change several keys.
+func TestWatchMissesNothingWhereverItsConnectionEnds(t *testing.T) {
+	target := serve(t, catalogtest.Start(t), "p", 1)
+	direct := cluster.ConnectTo(target)
+	defer direct.Close()
+	for _, key := range []string{"c", "b", "a"} {
+		if _, err := direct.Put(t.Context(), key, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := cluster.ConnectTo(dropAfterEachNewLine(t, target))
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	want, got := []string{"a false", "b false", "c false", "a true", "b true", "c true"}, []string(nil)
+	for e, err := range c.Watch(ctx, "") {
+		if got = append(got, fmt.Sprint(e.Key, " ", e.Deleted)); err != nil || len(got) == len(want) {
+			break
+		}
+		if len(got) == 1 {
+			if err := direct.DeleteAll(ctx, ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// dropAfterEachNewLine returns the socket of a proxy that ends each response after the first line that it has not sent before.
+func dropAfterEachNewLine(t *testing.T, target string) string {
+	upstream := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", target)
+	}}
+	var sent sync.Map
+	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		req, _ := http.NewRequestWithContext(r.Context(), r.Method, "http://argon"+r.RequestURI, nil)
+		res, err := upstream.RoundTrip(req)
+		if err != nil {
+			return // The client has left.
+		}
+		defer res.Body.Close()
+		for lines := bufio.NewScanner(res.Body); lines.Scan(); {
+			fmt.Fprintln(w, lines.Text())
+			if _, old := sent.LoadOrStore(lines.Text(), true); !old {
+				return
+			}
+		}
+	}))
+	path := filepath.Join(t.TempDir(), "proxy")
+	ln, err := net.Listen("unix", path)
+	if err = errors.Join(err, proxy.Listener.Close()); err != nil {
+		t.Fatal(err)
+	}
+	proxy.Listener = ln
+	proxy.Start()
+	t.Cleanup(proxy.Close)
+	return path
 }

@@ -27,6 +27,7 @@ type wireEntry struct {
 	Base64   []byte `json:"base64"`
 	Revision int64  `json:"revision"`
 	Deleted  bool   `json:"deleted"`
+	Listed   int64  `json:"listed"`
 }
 
 func (e wireEntry) entry() Entry {
@@ -111,16 +112,37 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Entry, error
 // done. It fails only if it has missed changes.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		since := int64(0)
-		path := func() string {
-			if since == 0 {
-				return keyPath(prefix) + "?prefix&watch"
-			}
-			return keyPath(prefix) + "?prefix&watch&since=" + strconv.FormatInt(since, 10)
-		}
-		follow(ctx, c, path, func(e wireEntry, err error) bool {
-			since = max(since, e.Revision)
-			return yield(e.entry(), err)
+		var at watchPosition
+		follow(ctx, c, func() string { return keyPath(prefix) + "?prefix&watch" + at.query() }, func(e wireEntry, err error) bool {
+			return err == nil && !at.advance(e) || yield(e.entry(), err)
 		})
 	}
+}
+
+// watchPosition is the point from which a watch resumes. A connection can end within the listing, whose keys are not in
+// the order of their revisions, and among the changes of one revision.
+type watchPosition struct {
+	last wireEntry
+	// changed holds the keys that have been yielded as changes at last.Revision.
+	changed map[string]bool
+}
+
+func (p *watchPosition) query() string {
+	switch {
+	case p.last.Listed != 0:
+		return "&since=" + strconv.FormatInt(p.last.Listed, 10) + "&after=" + url.QueryEscape(p.last.Key)
+	case p.last.Revision != 0:
+		return "&since=" + strconv.FormatInt(p.last.Revision-1, 10)
+	}
+	return ""
+}
+
+// advance moves past an entry, and reports whether the entry is new.
+func (p *watchPosition) advance(e wireEntry) bool {
+	if e.Listed != 0 || p.last.Listed != 0 || e.Revision != p.last.Revision {
+		p.changed = map[string]bool{}
+	}
+	isNew := !p.changed[e.Key]
+	p.last, p.changed[e.Key] = e, true
+	return isNew
 }

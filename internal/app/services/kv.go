@@ -28,6 +28,8 @@ type entry struct {
 	Base64   []byte  `json:"base64,omitempty"`
 	Revision int64   `json:"revision"`
 	Deleted  bool    `json:"deleted,omitempty"`
+	// Listed is the revision of the listing with which a watch starts. It is unset for a change.
+	Listed int64 `json:"listed,omitempty"`
 }
 
 func entryOf(kv *mvccpb.KeyValue) entry {
@@ -210,15 +212,15 @@ func conditionsOf(r *http.Request, key string) ([]clientv3.Cmp, error) {
 }
 
 // writeSnapshot writes the keys in the given range to the stream, page by page, and returns the
-// revision at which they were read.
-func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end string) (revision int64, err error) {
+// revision at which they were read. The revision 0 selects the current one.
+func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end string, revision int64) (int64, error) {
 	for {
 		res, err := d.getPage(ctx, first, maxListed, clientv3.WithRange(end), clientv3.WithRev(revision))
 		if err != nil {
 			return 0, err
 		}
 		revision = cmp.Or(revision, res.Header.Revision)
-		if err := d.writeEntries(out, res.Kvs); err != nil || !res.More {
+		if err := d.writeEntries(out, res.Kvs, revision); err != nil || !res.More {
 			return revision, err
 		}
 		first = string(res.Kvs[len(res.Kvs)-1].Key) + "\x00"
@@ -227,7 +229,7 @@ func (d *backend) writeSnapshot(ctx context.Context, out *jsonStream, first, end
 
 // writeEntries writes one line for each key. Until the last key is written, the total size of the
 // entries is added to d.backlog, which counts the output that the container has not read yet.
-func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
+func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue, listed int64) error {
 	var size int64
 	for _, kv := range kvs {
 		size += int64(proto.Size(kv))
@@ -235,7 +237,9 @@ func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 	d.backlog.Add(size)
 	defer d.backlog.Add(-size)
 	for _, kv := range kvs {
-		if err := out.write(entryOf(kv)); err != nil {
+		e := entryOf(kv)
+		e.Listed = listed
+		if err := out.write(e); err != nil {
 			return err
 		}
 	}
@@ -243,7 +247,7 @@ func (d *backend) writeEntries(out *jsonStream, kvs []*mvccpb.KeyValue) error {
 }
 
 // watchKeys streams the current keys and then their changes. With the since parameter, it streams
-// only the changes after that revision.
+// only the changes after that revision. The after parameter then resumes an interrupted listing first.
 func (d *backend) watchKeys(w http.ResponseWriter, r *http.Request, key string) error {
 	query, ctx := r.URL.Query(), r.Context()
 	var options []clientv3.OpOption
@@ -255,11 +259,14 @@ func (d *backend) watchKeys(w http.ResponseWriter, r *http.Request, key string) 
 	since, err := strconv.ParseInt(query.Get("since"), 10, 64)
 	switch {
 	case query.Get("since") == "":
-		if since, err = d.writeSnapshot(ctx, &out, max(key, "\x00"), end); err != nil {
-			return out.finish(err)
-		}
+		since, err = d.writeSnapshot(ctx, &out, max(key, "\x00"), end, 0)
 	case err != nil || since <= 0:
 		return badRequest("invalid since=%s: want the revision of an earlier response", query.Get("since"))
+	case query.Has("after") && end != "":
+		_, err = d.writeSnapshot(ctx, &out, max(key, query.Get("after")+"\x00"), end, since)
+	}
+	if err != nil {
+		return out.finish(err)
 	}
 	out.begin()
 	for res := range d.keys.Watch(ctx, key, append(options, clientv3.WithRev(since+1))...) {
