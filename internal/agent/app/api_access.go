@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/splice"
@@ -35,7 +36,7 @@ func (s *Services) serveAPITunnels(ctx context.Context, ln net.Listener) error {
 	ln = netutil.LimitListener(ln, maxAPITunnels)
 	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
 	for {
-		conn, err := ln.Accept()
+		conn, err := backoff.Accept(ln.Accept)
 		if err != nil {
 			return err
 		}

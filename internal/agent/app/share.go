@@ -14,6 +14,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/app/containerdriver"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -40,7 +41,7 @@ func (s *Services) addFileServerServices(
 	sockets[share.SocketName] = func(ctx context.Context, l net.Listener) error {
 		defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 		for {
-			conn, err := l.Accept()
+			conn, err := backoff.Accept(l.Accept)
 			if err != nil {
 				return err
 			}

@@ -2,12 +2,12 @@ package container
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"strconv"
 	"sync"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/host/splice"
 )
@@ -42,13 +42,11 @@ func (r relay) serve(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for {
-		conn, err := r.Accept()
-		if errors.Is(err, net.ErrClosed) {
+		conn, err := backoff.Accept(r.Accept)
+		if err != nil {
 			return
 		}
-		if err == nil {
-			all.Go(func() { r.forward(ctx, conn) })
-		}
+		all.Go(func() { r.forward(ctx, conn) })
 	}
 }
 

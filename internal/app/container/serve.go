@@ -2,7 +2,6 @@ package container
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -12,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
@@ -23,13 +23,9 @@ func (k *shimState) serve(l *net.UnixListener) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	for {
-		conn, err := l.AcceptUnix()
-		if errors.Is(err, net.ErrClosed) {
-			return
-		}
+		conn, err := backoff.Accept(l.AcceptUnix)
 		if err != nil {
-			fmt.Fprintln(k.log, "accept connection:", err)
-			continue
+			return
 		}
 		all.Go(func() {
 			defer conn.Close()

@@ -84,7 +84,7 @@ func (d *Port) run(ctx context.Context, ln net.Listener) error {
 	for {
 		conn, err := ln.Accept()
 		switch {
-		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
+		case errors.Is(err, net.ErrClosed):
 			return nil
 		case err != nil:
 			d.log.Warn("data port accept failed; retrying", "err", err)

@@ -7,7 +7,9 @@ package backoff
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
+	"syscall"
 	"time"
 )
 
@@ -43,6 +45,21 @@ func Sleep(ctx context.Context, d time.Duration) error {
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+}
+
+// acceptPause is the delay after a failure to accept a connection.
+const acceptPause = 100 * time.Millisecond
+
+// Accept calls a listener's accept function again while it fails with a system error, which usually means that too many
+// files are open. It returns any other error, such as that of a closed listener.
+func Accept[C any](accept func() (C, error)) (C, error) {
+	for {
+		conn, err := accept()
+		if _, temporary := errors.AsType[syscall.Errno](err); !temporary {
+			return conn, err
+		}
+		time.Sleep(acceptPause)
 	}
 }
 

@@ -3,6 +3,8 @@ package backoff
 import (
 	"context"
 	"errors"
+	"net"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -70,6 +72,22 @@ func TestUntilNextTick(t *testing.T) {
 			if time.Sleep(pause); pause <= 0 || pause > interval || time.Since(began)%interval != 0 {
 				t.Errorf("after %v of work: delay is %v and ends at %v, want the next tick", work, pause, time.Since(began))
 			}
+		}
+	})
+}
+
+func TestAccept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		results, began := []error{syscall.EMFILE, syscall.EMFILE, nil, net.ErrClosed}, time.Now()
+		accept := func() (_ int, err error) {
+			err, results = results[0], results[1:]
+			return len(results), err
+		}
+		if left, err := Accept(accept); err != nil || left != 1 || time.Since(began) != 2*acceptPause {
+			t.Errorf("got %v after %v, with %d results left", err, time.Since(began), left)
+		}
+		if _, err := Accept(accept); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("got %v from a closed listener", err)
 		}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -65,13 +64,9 @@ func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener) {
 	defer tunnels.Wait()
 	handshakes, workloads := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
 	for {
-		conn, err := ln.Accept()
-		if errors.Is(err, net.ErrClosed) {
-			return
-		}
+		conn, err := backoff.Accept(ln.Accept)
 		if err != nil {
-			_ = backoff.Sleep(ctx, retryInterval) // The usual cause is too many open files.
-			continue
+			return
 		}
 		release := handshakes.admit(clientOf(conn), func() { _ = conn.Close() })
 		tunnels.Go(func() {
