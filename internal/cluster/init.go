@@ -91,7 +91,7 @@ func (m *Member) init(ctx context.Context, req *argonv1.InitRequest, address str
 	}
 	server.MemberId, _ = m.catalogEtcd.ID()
 	p := &etcd.Session{Identity: id, Credentials: creds, Cluster: cluster, Server: server, Apps: etcd.AppClient{Paths: m.Paths}}
-	if p.Client, err = etcd.NewClient(creds, id.Endpoints, nil, m.Paths); err != nil {
+	if p.Client, err = etcd.NewClient(creds, id.Endpoints, m.scaleTimeout, m.Paths); err != nil {
 		return nil, err
 	}
 	if p.Store, err = initCatalog(ctx, p, ca.Key, server); err != nil {
