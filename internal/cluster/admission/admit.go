@@ -220,7 +220,7 @@ func CheckConflicts(s *argonv1.Server, servers []*argonv1.Server) error {
 			(record.SameAddress(other.GetAddress(), data) || record.SameAddress(other.GetDataAddress(), data)) {
 			return fmt.Errorf("data address %s belongs to server %s: %w", data, other.GetMeta().GetName(), catalog.ErrExists)
 		}
-		if record.SameAddress(other.GetAddress(), s.GetAddress()) &&
+		if (record.SameAddress(other.GetAddress(), s.GetAddress()) || record.SameAddress(other.GetDataAddress(), s.GetAddress())) &&
 			(other.GetPeerPort() == s.GetPeerPort() || other.GetEtcdPort() == s.GetEtcdPort() ||
 				other.GetApiPort() == s.GetApiPort() || other.GetDataPort() == s.GetDataPort()) {
 			return &RecordError{Server: other.GetMeta().GetName(), Err: fmt.Errorf("address %s belongs to server %s: use another address or other ports: %w",
