@@ -92,12 +92,15 @@ func (c *limitedConn) Read(b []byte) (int, error) {
 
 // Write implements net.Conn.
 func (c *limitedConn) Write(b []byte) (int, error) {
+	if _, whole := c.Conn.(*net.UDPConn); whole { // A datagram cannot be split, and may be empty.
+		if err := c.wait(c.limiter.to, len(b)); err != nil {
+			return 0, err
+		}
+		return c.Conn.Write(b)
+	}
 	done := 0
 	for len(b) > 0 {
 		part := b[:min(len(b), chunkSize)]
-		if _, whole := c.Conn.(*net.UDPConn); whole { // a datagram cannot be split
-			part = b
-		}
 		if err := c.wait(c.limiter.to, len(part)); err != nil {
 			return done, err
 		}

@@ -119,3 +119,25 @@ func TestRateEndsWithItsConnection(t *testing.T) {
 		})
 	}
 }
+
+func TestRateForwardsEmptyDatagrams(t *testing.T) {
+	far, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer far.Close()
+	guest, err := net.Dial("udp", far.LocalAddr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn := (&rates{limit: func(string) uint64 { return 0 }}).wrap(t.Context(), "m", guest)
+	defer conn.Close()
+	for _, datagram := range []string{"", "next"} {
+		if _, err := conn.Write([]byte(datagram)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n, _, err := far.ReadFrom(make([]byte, 8)); n != 0 || err != nil {
+		t.Errorf("the first datagram has %d bytes: %v", n, err)
+	}
+}

@@ -71,7 +71,7 @@ func (l *launcher) spec(ctx context.Context, m *catalogv1.Machine, g *guest) (hy
 	}
 	dir, err := l.dirs.Make(g.id)
 	if err != nil {
-		return hypervisor.Spec{}, fmt.Errorf("create guest directory: %w", err)
+		return hypervisor.Spec{}, err
 	}
 	ports, err := l.ports.Open(ctx, m, g.id)
 	if err != nil {
