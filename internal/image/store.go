@@ -46,7 +46,7 @@ type Options struct {
 	HTTP *http.Client
 	// Free returns the free and total bytes of Dir's file system. It defaults to statfs.
 	Free func(dir string) (free, total uint64, err error)
-	// Apps builds app images. If nil, app images are not supported.
+	// Apps builds app images. It may be nil if the store is given only disk images.
 	Apps Apps
 }
 

@@ -78,8 +78,8 @@ func TestProjects(t *testing.T) {
 	refused("nc: ", "", "app", "exec", "web", "--", "nc", "-w", "2", seen["default"][1], "80", "-e", "true")
 	refused("needs the operator role in project default", "", "--project", "default", "app", "logs", "web")
 	refused("vCPU quota exceeded", "", "app", "run", "more", harness.Program(t))
-	if out, _ := remote("", "__complete", "--project", "default", "secret", "rm", ""); strings.Contains(out, "word") {
-		t.Errorf("completion lists another project's secret: %s", out)
+	if out, err := remote("", "__complete", "--project", "default", "secret", "rm", ""); err != nil || strings.Contains(out, "word") {
+		t.Errorf("completion failed, or lists another project's secret: %v: %s", err, out)
 	}
 	c.Argon(s, "user", "rm", "alice")
 	refused("argon login", "", "app", "ls")

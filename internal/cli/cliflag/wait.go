@@ -25,3 +25,11 @@ func (w *Wait) AddBounded(cmd *cobra.Command, timeout time.Duration) {
 	cmd.Flags().BoolVar(&w.NoWait, "no-wait", false, "return without waiting")
 	cmd.Flags().DurationVar(&w.Timeout, "timeout", timeout, "maximum time to wait")
 }
+
+// Expired returns a channel that receives a value after the timeout, or never if the timeout is 0.
+func (w Wait) Expired() <-chan time.Time {
+	if w.Timeout == 0 {
+		return nil
+	}
+	return time.After(w.Timeout)
+}

@@ -111,8 +111,7 @@ func (h haChange) await(
 ) (*argonv1.HaStatus, error) {
 	p := sess.StartProgress("waiting for the servers")
 	defer p.Stop()
-	limit := time.NewTimer(timeout)
-	defer limit.Stop()
+	expired := cliflag.Wait{Timeout: timeout}.Expired()
 	for {
 		if (status.GetPaused() != nil) != h.paused {
 			return nil, fmt.Errorf("another client has reversed the request to %s", h.verb)
@@ -124,7 +123,7 @@ func (h haChange) await(
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-limit.C:
+		case <-expired:
 			return nil, fmt.Errorf("still %s after %v; the request remains in effect", h.progress(status), timeout)
 		case <-time.After(watch.PollInterval):
 		}

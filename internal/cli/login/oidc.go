@@ -75,7 +75,7 @@ func readFileFlag(cmd *cobra.Command, flag string, to *string) error {
 	if path == "" {
 		return nil
 	}
-	data, err := cliflag.ReadSmallFile(flag, path)
+	data, err := cliflag.ReadSmallFile("--"+flag, path)
 	*to = strings.TrimSpace(string(data))
 	return err
 }

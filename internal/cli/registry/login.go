@@ -91,7 +91,7 @@ func (l *loginFlags) check(cmd *cobra.Command, args []string) error {
 func (l *loginFlags) read(ctx context.Context, sess *session.Session) (err error) {
 	var ca, password []byte
 	if l.caFile != "" {
-		if ca, err = cliflag.ReadSmallFile("ca-file", l.caFile); err != nil {
+		if ca, err = cliflag.ReadSmallFile("--ca-file", l.caFile); err != nil {
 			return err
 		}
 		if l.req.Spec.CaPem = string(ca); len(ca) == 0 || !utf8.Valid(ca) {

@@ -107,8 +107,7 @@ func waitDrained(
 	name := v.GetServer().GetMeta().GetName()
 	p := sess.StartProgress("draining server " + name)
 	defer p.Stop()
-	limit := time.NewTimer(wait.Timeout)
-	defer limit.Stop()
+	expired := wait.Expired()
 	for !wait.NoWait && len(v.GetDraining()) > 0 {
 		left := v.GetDraining()
 		if v.GetServer().GetDrain() == nil {
@@ -118,7 +117,7 @@ func waitDrained(
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-limit.C:
+		case <-expired:
 			return nil, fmt.Errorf("server %s is not drained after %v: %s", name, wait.Timeout, strings.Join(left, "; "))
 		case <-time.After(watch.PollInterval):
 		}

@@ -22,6 +22,9 @@ func OpenOOMKills() (*OOMKills, error) {
 		return nil, err
 	}
 	for _, path := range []string{filepath.Join(own.v1[memory], "memory.oom_control"), filepath.Join(own.v2, "memory.events")} {
+		if !filepath.IsAbs(path) {
+			continue // The hierarchy is not mounted.
+		}
 		f, err := os.Open(path)
 		if err == nil {
 			return &OOMKills{f}, nil

@@ -91,6 +91,9 @@ func (s *service6) serve() {
 	buf := make([]byte, layout.MTU)
 	for {
 		n, from, err := s.requests.ReadFrom(buf)
+		if errors.Is(err, unix.ENETDOWN) {
+			continue // The kernel reports once that the bridge has gone down, and delivers packets again when it is up.
+		}
 		if err != nil {
 			return
 		}

@@ -10,6 +10,7 @@
 package wireguard
 
 import (
+	"strings"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -42,7 +43,7 @@ func Key(path string) (wgtypes.Key, error) {
 	}
 	var key wgtypes.Key
 	if err == nil {
-		key, err = wgtypes.ParseKey(string(text[:max(0, len(text)-1)]))
+		key, err = wgtypes.ParseKey(strings.TrimSpace(string(text)))
 	}
 	if err != nil {
 		return key, fmt.Errorf("read WireGuard key (remove %s to generate a new one): %w", path, err)

@@ -330,7 +330,7 @@ func (s Service) saveSettings(
 
 func (s Service) CreateToken(ctx context.Context, req *argonv1.CreateTokenRequest) (*argonv1.CreateTokenResponse, error) {
 	ttl := cmp.Or(req.GetTtl().AsDuration(), defaultTokenTTL)
-	if ttl > maxTokenTTL {
+	if ttl < 0 || ttl > maxTokenTTL {
 		return nil, resource.Invalidf("invalid token TTL %v (limit %v)", ttl, maxTokenTTL)
 	}
 	st, err := s.Env.CurrentState(ctx)

@@ -123,6 +123,8 @@ func (s *Store) Name() argonv1.VolumeStore { return argonv1.VolumeStore_VOLUME_S
 // List implements volume.Store. It omits the volumes without checksums, so that they are reported as damaged.
 func (s *Store) List() map[string][]uint32 {
 	list := s.listFiles()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for volumeID := range s.lostSums {
 		delete(list, volumeID)
 	}
@@ -217,6 +219,7 @@ func (s *Store) Remove(volumeID string, replicaID uint32) error {
 	s.files[volumeID] = slices.DeleteFunc(s.files[volumeID], func(id uint32) bool { return id == replicaID })
 	if len(s.files[volumeID]) == 0 {
 		delete(s.files, volumeID)
+		delete(s.lostSums, volumeID)
 	}
 	return nil
 }
