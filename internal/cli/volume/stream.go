@@ -139,10 +139,14 @@ func openExport(sess *session.Session, name string, force bool) (*exportFile, er
 		}
 		return &exportFile{Writer: f, file: f}, nil
 	}
-	if err := transfer.CheckOverwrite(name, force); err != nil {
+	part := name + ".part"
+	if err := cmp.Or(transfer.CheckOverwrite(name, force), transfer.CheckOverwrite(part, force)); err != nil {
 		return nil, fmt.Errorf("volume export: %w", err)
 	}
-	f, err := os.OpenFile(name+".part", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if force {
+		_ = os.Remove(part) // The next call reports a file that remains.
+	}
+	f, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL follows no symbolic link.
 	if err != nil {
 		return nil, fmt.Errorf("volume export: %w", err)
 	}
