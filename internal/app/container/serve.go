@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
 // This file implements the shim's handlers for requests from the daemon.

@@ -10,13 +10,13 @@
 package wireguard
 
 import (
-	"strings"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/google/renameio/v2"
