@@ -1,6 +1,7 @@
 package dhcp
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv6"
 	"github.com/insomniacslk/dhcp/dhcpv6/nclient6"
 	"github.com/insomniacslk/dhcp/iana"
+	"github.com/vishvananda/netlink"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -91,13 +93,22 @@ func TestAnswer6(t *testing.T) {
 func TestStart6(t *testing.T) {
 	server, machine := networktest.NewHost(t), networktest.NewHost(t)
 	network := shop6()
-	networktest.Connect(server, networktest.End{Name: network.Bridge(), Address: "fe80::1/64"}, machine, networktest.End{Name: "eth0", MAC: mac, Address: "fe80::77/64"})
+	bridge := networktest.End{Name: network.Bridge(), Address: "fe80::1/64"}
+	networktest.Connect(server, bridge, machine, networktest.End{Name: "eth0", MAC: mac, Address: "fe80::77/64"})
 	server.Do(func() error {
 		s, err := Start6(func() layout.Network { return network })
 		if err == nil {
 			t.Cleanup(func() { _ = s.Close() })
 		}
 		return err
+	})
+	// The server must survive an outage of its link.
+	server.Do(func() error {
+		link, err := netlink.LinkByName(bridge.Name)
+		if err != nil {
+			return err
+		}
+		return errors.Join(netlink.LinkSetDown(link), bridge.Up())
 	})
 	machine.Do(func() error {
 		conn, err := net.ListenUDP("udp6", &net.UDPAddr{IP: net.ParseIP("fe80::77"), Port: dhcpv6.DefaultClientPort, Zone: "eth0"})
