@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"crypto/tls"
 	"net/http"
 
@@ -10,7 +11,7 @@ import (
 	"github.com/argon-cluster/argon/internal/rpc"
 )
 
-// These limits apply to each confined server that connects to this server's ports
+// These limits apply to each confined server and each user that connects to this server's API port
 // (docs/decisions/0066).
 const (
 	// maxAPIConnections is high enough for a burst of requests from one server. If that server has
@@ -32,11 +33,16 @@ func (s *server) newAPIServer(handler http.Handler) *http.Server {
 	return api
 }
 
-func (s *server) limitedPeer(state tls.ConnectionState) (serverID string, limited bool) {
+func (s *server) limitedPeer(state tls.ConnectionState) (callerID string, limited bool) {
 	id, err := pki.PeerIdentity(state)
-	if err != nil || id.Kind != pki.KindServer {
+	switch env := s.Env(); {
+	case err != nil:
 		return "", false
+	case env == nil || env.View.State() == nil:
+		return id.ID, true
+	case id.Kind == pki.KindServer:
+		return id.ID, dataport.Limited(env.View.State(), id.ID)
+	default:
+		return cmp.Or(env.View.State().Clients.Get(id.Serial).GetUserId(), id.ID), true
 	}
-	env := s.Env()
-	return id.ID, env == nil || dataport.Limited(env.View.State(), id.ID)
 }

@@ -27,6 +27,8 @@ const (
 	headerTimeout = 10 * time.Second
 	// maxHeaderBytes leaves space for the cookies of other sites under the console's domain.
 	maxHeaderBytes = 32 << 10
+	// maxFrameBytes is small because the header of an HTTP/2 frame alone makes the server allocate the whole frame.
+	maxFrameBytes = 32 << 10
 	// closeTimeout bounds how long in-flight calls may continue during shutdown.
 	closeTimeout = 2 * time.Second
 )
@@ -89,7 +91,7 @@ func newHTTPServer(h http.Handler, logger *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           h,
 		Protocols:         &protocols,
-		HTTP2:             &http.HTTP2Config{SendPingTimeout: peer.PingAfter, PingTimeout: peer.PingTimeout},
+		HTTP2:             &http.HTTP2Config{SendPingTimeout: peer.PingAfter, PingTimeout: peer.PingTimeout, MaxReadFrameSize: maxFrameBytes},
 		ReadHeaderTimeout: headerTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		IdleTimeout:       peer.IdleTimeout,

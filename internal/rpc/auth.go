@@ -73,10 +73,10 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 		case token != "" && c.Server() == nil:
 			var userID string
 			if c, userID, err = a.identifyBearer(ctx, c.Address, token); err == nil {
-				peerlimit.Authenticated(r, userID)
-			} else {
-				a.audit(ctx, auditedCall{procedure: r.URL.Path, err: err})
+				peerlimit.ServeUser(h, w, r.WithContext(resource.WithCaller(ctx, c)), userID)
+				return
 			}
+			a.audit(ctx, auditedCall{procedure: r.URL.Path, err: err})
 		case c.Kind == resource.Anonymous:
 			err = errNoCertificate()
 		}

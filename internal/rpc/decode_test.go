@@ -82,12 +82,12 @@ func TestOnlyServersMaySendUnknownFields(t *testing.T) {
 	}
 }
 
-func TestCompressedRequestIsLimited(t *testing.T) {
+func TestCompressedRequestIsRefused(t *testing.T) {
 	w := newTenants(t)
 	resources := argonv1connect.NewResourceServiceClient(w.root, w.root.server.URL, connect.WithSendGzip())
 	huge := schema.Wrap(secrets.New(nil, make([]byte, 2*MaxMessage)))
 	_, err := call(t, resources.CreateResource, &argonv1.CreateResourceRequest{Resource: huge})
-	if connect.CodeOf(err) != connect.CodeResourceExhausted {
-		t.Errorf("error = %v, want the size limit", err)
+	if connect.CodeOf(err) != connect.CodeUnimplemented {
+		t.Errorf("error = %v, want the compression refused", err)
 	}
 }

@@ -76,6 +76,8 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	with := connect.WithHandlerOptions(
 		connect.WithInterceptors(interceptor{api: a, member: env != nil}, taskInterceptor{a}),
 		connect.WithReadMaxBytes(MaxMessage),
+		// Connect inflates a request to its end, however large it is, before anything can refuse it.
+		connect.WithCompression("gzip", nil, nil),
 		protolimit.Default.ConnectOption(),
 	)
 	host := servers.Host{Local: a.local, WriteMetrics: a.writeMetrics}

@@ -9,21 +9,32 @@ import (
 	"sync"
 )
 
-// HTTP enforces per-server limits on the callers of an HTTPS server. Its exported fields are
+// HTTP enforces limits on each server and each user that calls an HTTPS server. Its exported fields are
 // required.
 type HTTP struct {
 	Limits
 	// MaxMessage is the size in bytes of the largest request message. Handlers read a stream one
 	// message at a time, so a request body counts as at most MaxMessage bytes.
 	MaxMessage int
-	// Limited returns the ID of a connection's peer, and whether the limits apply to it.
+	// Limited returns the ID of the server or the user that has a connection's certificate, and whether the limits apply to it.
 	Limited func(tls.ConnectionState) (serverID string, limited bool)
 
 	usage
 	counted sync.Map // net.Conn to server ID
 }
 
-type pendingKey struct{}
+// origin describes the connection of a request. Its pending field may be nil.
+type origin struct {
+	port    *HTTP
+	pending *PendingConn
+}
+
+type originKey struct{}
+
+func originOf(r *http.Request) origin {
+	o, _ := r.Context().Value(originKey{}).(origin)
+	return o
+}
 
 // Apply adds the limits to an HTTP server that has not started yet. If the server's TLS listener
 // wraps a Pending.Listener, each connection counts as unauthenticated until it sends a request with
@@ -33,16 +44,22 @@ func (h *HTTP) Apply(s *http.Server) {
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(next, w, r) })
 	s.ConnState = h.connState
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
-		return context.WithValue(ctx, pendingKey{}, pendingOf(conn))
+		return context.WithValue(ctx, originKey{}, origin{h, pendingOf(conn)})
 	}
 }
 
-// Authenticated stops counting a request's connection as unauthenticated, unless the user has too many
-// connections. A handler calls it once a peer without a certificate has presented that user's token.
-func Authenticated(r *http.Request, user string) {
-	if pending, _ := r.Context().Value(pendingKey{}).(*PendingConn); pending != nil {
-		pending.authenticatedAs(user)
+// ServeUser serves a request within a user's limits. A handler calls it once a peer without a certificate has presented
+// that user's token. The connection stops counting as unauthenticated, unless the user has too many.
+func ServeUser(next http.Handler, w http.ResponseWriter, r *http.Request, userID string) {
+	o := originOf(r)
+	if o.pending != nil {
+		o.pending.authenticatedAs(userID)
 	}
+	if o.port == nil {
+		next.ServeHTTP(w, r) // The request came through the admin socket.
+		return
+	}
+	o.port.serveLimited(next, w, r, userID)
 }
 
 // pendingOf returns the PendingConn below a TLS connection, or nil.
@@ -83,19 +100,23 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 
 func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	id, limited := h.Limited(*r.TLS)
-	if !limited {
-		if pending, _ := r.Context().Value(pendingKey{}).(*PendingConn); pending != nil && len(r.TLS.VerifiedChains) == 0 {
-			pending.Charge(ConnectionBytes + h.requestBytes(r)) // a handler costs about as much as a connection
-		}
-		next.ServeHTTP(w, r)
+	if limited {
+		h.serveLimited(next, w, r, id)
 		return
 	}
+	if pending := originOf(r).pending; pending != nil && len(r.TLS.VerifiedChains) == 0 {
+		pending.Charge(ConnectionBytes + requestBytes(r)) // a handler costs about as much as a connection
+	}
+	next.ServeHTTP(w, r)
+}
+
+func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Request, id string) {
 	if !h.requests.Acquire(id, 1, h.Requests) {
 		http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
 		return
 	}
 	defer h.requests.Release(id, 1)
-	size := h.requestBytes(r)
+	size := requestBytes(r)
 	if !h.bytes.Acquire(id, size, h.Bytes) {
 		http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
 		return
@@ -109,18 +130,7 @@ func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 }
 
 // requestBytes estimates the memory of a request before its body is read.
-func (h *HTTP) requestBytes(r *http.Request) int {
-	size := len(r.RequestURI) + headerBytes(r.Header)
-	if compressed(r.Header) {
-		size += h.MaxMessage
-	}
-	return size
-}
-
-// compressed reports whether a request may be larger in memory than on the wire.
-func compressed(h http.Header) bool {
-	return h.Get("Content-Encoding")+h.Get("Connect-Content-Encoding")+h.Get("Grpc-Encoding") != ""
-}
+func requestBytes(r *http.Request) int { return len(r.RequestURI) + headerBytes(r.Header) }
 
 // countedBody counts the bytes read from a request body against the caller's limit. They stay
 // counted until the request ends.

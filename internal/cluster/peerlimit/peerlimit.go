@@ -10,7 +10,7 @@ import (
 
 // ErrExceeded is returned when a server has reached one of its limits.
 var ErrExceeded = errors.New("the remote server's limit on connections, " +
-	"requests or bytes in flight from one server was exceeded; try again later")
+	"requests or bytes in flight from one caller was exceeded; try again later")
 
 // Counter tracks each server's usage of one resource, such as connections. The zero value is ready
 // to use and is safe for concurrent use.

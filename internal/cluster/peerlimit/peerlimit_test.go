@@ -191,3 +191,31 @@ func TestHTTPLimits(t *testing.T) {
 		check("request over the limit", post(c, "/", 0), unlimited)
 	}
 }
+
+func TestUnfinishedBodiesOfAUserAreLimited(t *testing.T) {
+	const size = 600 << 10
+	read := make(chan error, 3)
+	hold := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, err := io.CopyN(io.Discard, r.Body, size)
+		if read <- err; err == nil {
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		}
+	})
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { ServeUser(hold, w, r, r.URL.Path) }))
+	(&HTTP{Limits: testLimits, MaxMessage: size, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+	s.EnableHTTP2 = true
+	s.StartTLS()
+	defer s.Close()
+	for _, step := range []struct {
+		user string
+		want error
+	}{{"/a", nil}, {"/a", ErrExceeded}, {"/b", nil}} {
+		res, err := s.Client().Post(s.URL+step.user, "", strings.NewReader(strings.Repeat("x", size)))
+		must(t, err)
+		defer res.Body.Close()
+		if err := <-read; !errors.Is(err, step.want) {
+			t.Errorf("user %s: got %v, want %v", step.user, err, step.want)
+		}
+	}
+}
