@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -29,6 +30,8 @@ type Standby struct {
 	served bool
 	// damage is set if the memory no longer matches a checkpoint.
 	damage error
+	// closing ends the application of a checkpoint, which a hostile primary can make long.
+	closing atomic.Bool
 }
 
 // NewStandby returns an empty Standby, which the caller must close. It uses up to the sum of the limits in memory.
@@ -42,6 +45,7 @@ func NewStandby(limits commit.Limits) (*Standby, error) {
 
 // Close frees the memory, unless a guest uses it. Serve returns at the next message.
 func (s *Standby) Close() {
+	s.closing.Store(true)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_ = s.memory.Close()
@@ -96,6 +100,9 @@ func (s *Standby) receive(m commit.Message) (count uint64, err error) {
 }
 
 func (s *Standby) apply(m commit.Message) error {
+	if s.closing.Load() {
+		return os.ErrClosed
+	}
 	if m.Data == nil {
 		return unix.Fallocate(int(s.memory.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, m.Off, m.Len)
 	}

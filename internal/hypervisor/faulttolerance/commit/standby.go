@@ -25,7 +25,8 @@ type Standby struct {
 	complete, sealed bool
 	devices          []byte
 	staged, undo     []Message
-	cost             int64
+	// cost and deviceBytes are sums over the messages after the last checkpoint.
+	cost, deviceBytes int64
 }
 
 // ErrSealed means that the standby has begun to take over.
@@ -42,6 +43,9 @@ func (s *Standby) Receive(m Message) (count uint64, apply []Message, err error) 
 	}
 	s.received++
 	s.cost += m.Cost()
+	if m.Kind == Devices {
+		s.deviceBytes += m.Len
+	}
 	switch {
 	case s.sealed:
 	case m.Kind == Commit:
@@ -61,7 +65,9 @@ func (s *Standby) check(m Message) error {
 	switch m.Kind {
 	case Memory:
 		valid = valid && m.Off <= s.Limits.MemoryBytes-m.Len
-	case Devices, Commit:
+	case Devices: // Zeros cost almost no buffer space, but a Commit takes time to write them.
+		valid = valid && max(m.Off, s.deviceBytes) <= s.Limits.DeviceBytes-m.Len
+	case Commit:
 		valid = valid && m.Off <= s.Limits.DeviceBytes-m.Len
 	case Undo:
 		valid = valid && int(m.Disk) < s.Limits.Disks // The volume checks the range.
@@ -89,7 +95,7 @@ func (s *Standby) commit(end Message) (memory []Message) {
 		part := s.devices[min(m.Off, end.Off):min(m.Off+m.Len, end.Off)]
 		clear(part[copy(part, m.Data):])
 	}
-	s.staged, s.undo, s.cost, s.complete = nil, nil, 0, s.complete || end.Complete
+	s.staged, s.undo, s.cost, s.deviceBytes, s.complete = nil, nil, 0, 0, s.complete || end.Complete
 	return memory
 }
 
