@@ -81,7 +81,7 @@ func Start(now func() layout.Network, all func() []layout.Network) (io.Closer, e
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.serve(&dns.Server{PacketConn: packets, Handler: s})
+		s.serve(&dns.Server{PacketConn: packets, Handler: s, DecorateReader: limitQueries})
 		streams, err := only.Listen(context.Background(), "tcp", at)
 		if err != nil {
 			return nil, errors.Join(err, s.Close())

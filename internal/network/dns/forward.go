@@ -1,36 +1,72 @@
 package dns
 
 import (
+	"bytes"
 	"errors"
 	"net"
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/time/rate"
+
+	"github.com/argon-cluster/argon/internal/host/filetree"
 )
 
 // Because of DNS name compression, a parsed message can occupy 500 times its wire size in memory.
 // For example, a HIP record (RFC 8005) can hold thousands of pointers to one long name. Queries are
-// therefore limited in size. Replies from upstream resolvers are never parsed, because a workload
+// therefore limited in size, and may have no such records. Replies from upstream resolvers are never parsed, because a workload
 // can control their content too.
 
 // maxQueryBytes is the maximum size of a query over TCP. The DNS library already limits a query
 // over UDP to 512 bytes.
 const maxQueryBytes = 1024
 
-var errQueryTooLarge = errors.New("DNS query is too large")
+var errExpensiveQuery = errors.New("DNS query is too large, or has records")
 
-// queryLimiter ends a TCP connection that sends a query of more than maxQueryBytes.
-type queryLimiter struct{ dns.Reader }
+// These constants limit the datagrams that a network's server reads. Package filter cannot do that alone, because it sees
+// one packet where a sender with UDP segmentation offload has sent a hundred.
+const datagramsPerSecond, datagramBurst = 10000, 2000
 
-func limitQueries(r dns.Reader) dns.Reader { return queryLimiter{r} }
+// queryLimiter keeps expensive queries from being parsed. It drops such a datagram, and ends such a TCP connection.
+type queryLimiter struct {
+	dns.Reader
+	datagrams *rate.Limiter
+}
+
+func limitQueries(r dns.Reader) dns.Reader {
+	return queryLimiter{r, rate.NewLimiter(datagramsPerSecond, datagramBurst)}
+}
 
 // ReadTCP implements dns.Reader.
 func (l queryLimiter) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
 	query, err := l.Reader.ReadTCP(conn, timeout)
-	if len(query) > maxQueryBytes {
-		return nil, errQueryTooLarge
+	if len(query) > maxQueryBytes || hasRecords(query) {
+		return nil, errExpensiveQuery
 	}
 	return query, err
+}
+
+// ReadUDP implements dns.Reader.
+func (l queryLimiter) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.SessionUDP, error) {
+	time.Sleep(l.datagrams.Reserve().Delay()) // The kernel drops the excess.
+	query, session, err := l.Reader.ReadUDP(conn, timeout)
+	if hasRecords(query) {
+		query = query[:0] // The server ignores a message without a header.
+	}
+	return query, session, err
+}
+
+// hasRecords reports whether a message has any record besides one OPT record after one question (RFC 1035, section 4.1, and
+// RFC 6891, section 6.1.2).
+func hasRecords(m []byte) bool {
+	const countsAt, headerLen, typeAndClassLen = 4, 12, 4
+	if len(m) < headerLen || filetree.IsZero(m[countsAt+2:headerLen]) {
+		return false
+	}
+	_, end, err := dns.UnpackDomainName(m, headerLen)
+	record := m[min(end+typeAndClassLen, len(m)):]
+	questionAndOneRecord, rootOPT := []byte{0, 1, 0, 0, 0, 0, 0, 1}, []byte{0, 0, byte(dns.TypeOPT)}
+	return err != nil || !bytes.Equal(m[countsAt:headerLen], questionAndOneRecord) || !bytes.HasPrefix(record, rootOPT)
 }
 
 // exchange sends a query to a resolver and returns the reply in wire format.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
@@ -69,4 +70,42 @@ func TestExchangeReturnsReplyUnparsed(t *testing.T) {
 	if got, err := exchange("udp", resolver.LocalAddr().String(), query); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("got %d bytes and %v, want the resolver's %d bytes", len(got), err, len(want))
 	}
+}
+
+// fixedReader returns the same message forever.
+type fixedReader struct {
+	dns.Reader
+	message []byte
+}
+
+func (r fixedReader) ReadUDP(*net.UDPConn, time.Duration) ([]byte, *dns.SessionUDP, error) {
+	return r.message, nil, nil
+}
+
+func TestQueryWithRecordsIsNotParsed(t *testing.T) {
+	query := func() *dns.Msg { return new(dns.Msg).SetQuestion("example.org.", dns.TypeA) }
+	hip := []dns.RR{&dns.HIP{Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeHIP}, RendezvousServers: []string{"example.org."}}}
+	extra, answer := query(), query().SetEdns0(dns.DefaultMsgSize, true)
+	extra.Extra, answer.Answer = hip, hip
+	for m, parsed := range map[*dns.Msg]bool{query(): true, query().SetEdns0(dns.DefaultMsgSize, true): true, extra: false, answer: false} {
+		wire, err := m.Pack()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, _, _ := limitQueries(fixedReader{message: wire}).ReadUDP(nil, 0); (len(got) > 0) != parsed {
+			t.Errorf("parsed = %v for %v", !parsed, m)
+		}
+	}
+}
+
+func TestDatagramsAreReadAtALimitedRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, began := limitQueries(fixedReader{}), time.Now()
+		for range datagramBurst + 2*datagramsPerSecond {
+			_, _, _ = r.ReadUDP(nil, 0)
+		}
+		if took := time.Since(began); took < time.Second {
+			t.Errorf("the datagrams of two seconds were read in %v", took)
+		}
+	})
 }
