@@ -20,8 +20,7 @@ const (
 	slowPoll, fastPoll = 500 * time.Millisecond, 25 * time.Millisecond
 	// maxWatched limits the late leases that are followed closely. etcd expires any others.
 	maxWatched = 16
-	// When an ordinary election ends, the winner's last renewal has an age in this range. An older one indicates an outage, and a
-	// newer one has followed the election.
+	// An ordinary election interrupts the renewals for a time in this range. A longer gap indicates an outage.
 	minElectionGap, maxElectionGap = 200 * time.Millisecond, 2 * time.Second
 )
 
@@ -71,11 +70,12 @@ func (e *Expirer) lead(ctx context.Context, leader *etcd.Leadership) {
 	defer waits.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	wasWorking := e.Lease.renewedBetween(minElectionGap, maxElectionGap)
+	wasWorking := e.Lease.lease.wasWorking(e.Lease.Boottime())
 	_, err := leader.Confirm(ctx) // Unlike a plain read, this outlasts the end of the election.
 	e.report(ctx, err)
 	outdated, err := outdatedLeases(ctx, leader.KV)
 	e.report(ctx, err)
+	e.Log.Info("became etcd leader", "after_outage", !wasWorking, "outdated_leases", len(outdated))
 	if wasWorking && len(outdated) > 0 {
 		e.predecessor.Store(&predecessor{outdated[len(outdated)-1].serverID, time.Now()})
 	}

@@ -73,3 +73,28 @@ func TestLatestLeaderIsLastAmongOutdatedLeases(t *testing.T) {
 		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 }
+
+func TestWasWorking(t *testing.T) {
+	const election = time.Hour
+	for _, tt := range []struct {
+		name string
+		// ages holds the milliseconds between each renewal and the end of the election.
+		ages []time.Duration
+		want bool
+	}{
+		{"no lease", nil, false},
+		{"ordinary election", []time.Duration{1500, 1000}, true},
+		{"the delayed renewal and the next one have arrived", []time.Duration{1000, 2, 1}, true},
+		{"outage", []time.Duration{5500, 5000}, false},
+		{"outage, and two renewals have arrived", []time.Duration{5000, 2, 1}, false},
+		{"first lease", []time.Duration{1}, false},
+	} {
+		var l leaseState
+		for _, age := range tt.ages {
+			l.noteLapse(election - age*time.Millisecond)
+		}
+		if got := l.wasWorking(election); got != tt.want {
+			t.Errorf("%s: got %v", tt.name, got)
+		}
+	}
+}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
@@ -50,9 +49,9 @@ type leaseState struct {
 	until   time.Duration    // until is the deadline on the boottime clock.
 	longest time.Duration    // longest is the longest TTL of any lease so far.
 	since   time.Duration    // since is when the lease was last acquired or renewed after a lapse.
-	// renewals holds the times at which the last two renewals arrived.
-	renewals [2]time.Duration
-	changed  chan struct{}
+	// renewed is when the last renewal arrived. steady is when the last one arrived that followed a gap of more than maxElectionGap.
+	renewed, steady time.Duration
+	changed         chan struct{}
 }
 
 // get returns the lease's ID, the deadline until which the lease is guaranteed to be valid, and a
@@ -83,7 +82,10 @@ func (l *leaseState) noteLapse(now time.Duration) {
 	if now >= l.until {
 		l.since = now
 	}
-	l.renewals = [2]time.Duration{now, l.renewals[0]}
+	if l.renewed == 0 || now-l.renewed > maxElectionGap {
+		l.steady = now
+	}
+	l.renewed = now
 }
 
 // recordTTL records the TTL of a lease that this server is requesting, and returns the longest TTL
@@ -407,10 +409,10 @@ func (h *Holder) Held() time.Duration {
 	return 0
 }
 
-// renewedBetween reports whether the age of one of the last two renewals is in the given range.
-func (h *Holder) renewedBetween(least, most time.Duration) bool {
-	h.lease.mu.Lock()
-	defer h.lease.mu.Unlock()
-	now := h.Boottime()
-	return slices.ContainsFunc(h.lease.renewals[:], func(at time.Duration) bool { return least <= now-at && now-at <= most })
+// wasWorking reports whether the renewals have continued until the election that has just ended. The renewal that the election
+// has delayed may have arrived already, and so may the next one.
+func (l *leaseState) wasWorking(now time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return now-l.renewed <= maxElectionGap && now-l.steady >= minElectionGap
 }
