@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/panics"
 )
 
 // These constants define the write rate limit, in bytes, that each voter applies to each confined
@@ -109,7 +110,11 @@ func unary[Req, Res any](g *Gateway, method string, handle func(call, context.Co
 		}
 		ctx, cancel := c.Store.WithTimeout(ctx)
 		defer cancel()
-		res, err := handle(c, ctx, req.(*Req))
+		var res *Res
+		err = panics.Catch(func() (err error) {
+			res, err = handle(c, ctx, req.(*Req))
+			return err
+		})
 		if errors.Is(err, errDenied) {
 			g.Refused(c.caller, method, err)
 		}

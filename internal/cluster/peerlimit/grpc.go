@@ -3,6 +3,8 @@ package peerlimit
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"sync"
 
@@ -13,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 const (
@@ -62,7 +65,17 @@ func (g *GRPC) ServerOptions(config *tls.Config) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(countingCredentials{credentials.NewTLS(config), g}), grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.InTapHandle(g.admit), grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(countStream),
+		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // Its replacement applies to the whole process.
 	}
+}
+
+// refuseGzip replaces the decompressor that one of etcd's dependencies registers. The limits count bytes on the wire.
+type refuseGzip struct{}
+
+func (refuseGzip) Type() string { return "gzip" }
+
+func (refuseGzip) Do(io.Reader) ([]byte, error) {
+	return nil, errors.New("compression is not supported")
 }
 
 type countingCredentials struct {
@@ -121,6 +134,9 @@ func (g *GRPC) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, h
 	if !limited {
 		return handler(ctx, req)
 	}
+	if message, ok := req.(proto.Message); ok && !r.conn.hold(r.stream, decodedBytes(message.ProtoReflect())) {
+		return nil, errRefused
+	}
 	if !g.Priority(info.FullMethod) {
 		tokens, _ := g.running.LoadOrStore(r.conn.serverID, make(chan struct{}, maxRunning))
 		running := tokens.(chan struct{})
@@ -166,6 +182,26 @@ func (s countedStream) SendMsg(m any) error {
 		return errRefused
 	}
 	return s.ServerStream.SendMsg(m)
+}
+
+// decodedBytes estimates the memory that a decoded message needs beyond its size on the wire, where an empty message takes two bytes.
+func decodedBytes(m protoreflect.Message) int {
+	const fieldBytes = 24 // A slice is the largest field of a generated struct.
+	n := fieldBytes * (2 + m.Descriptor().Fields().Len())
+	for f, v := range m.Range {
+		switch {
+		case f.IsMap():
+			n += 4 * fieldBytes * v.Map().Len()
+		case f.IsList():
+			n += fieldBytes * v.List().Len()
+			for i := 0; f.Message() != nil && i < v.List().Len(); i++ {
+				n += decodedBytes(v.List().Get(i).Message())
+			}
+		case f.Message() != nil:
+			n += decodedBytes(v.Message())
+		}
+	}
+	return n
 }
 
 func wireSize(m any) int {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,7 +16,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
@@ -122,6 +125,22 @@ func TestGRPCLimitsBytes(t *testing.T) {
 	wantCode(t, "renewal beside an unread response", invoke(t, c, "renew"), codes.OK)
 	must(t, flood.RecvMsg(payload(0)))
 	wantCode(t, "request after the response was read", invoke(t, c, "echo"), codes.OK)
+}
+
+func TestGRPCRefusesCompression(t *testing.T) {
+	err := serveGRPC(t)("a").Invoke(t.Context(), "/test/echo", payload(1), payload(0), grpc.UseCompressor(gzip.Name))
+	wantCode(t, "compressed request", err, codes.Internal)
+}
+
+func TestGRPCCountsDecodedRequests(t *testing.T) {
+	for elements, want := range map[int]codes.Code{10: codes.OK, 30000: codes.Unavailable} {
+		port := &GRPC{Limits: testLimits, Priority: func(string) bool { return false }}
+		r := request{&conn{raw: &fakeConn{}, port: port, held: map[uint32]int{1: 0}}, 1}
+		empty := &structpb.ListValue{Values: slices.Repeat([]*structpb.Value{{}}, elements)}
+		handler := func(context.Context, any) (any, error) { return payload(0), nil }
+		_, err := port.unary(context.WithValue(t.Context(), requestKey{}, r), empty, &grpc.UnaryServerInfo{}, handler)
+		wantCode(t, "list of empty messages", err, want)
+	}
 }
 
 func TestGRPCReleasesFinishedWork(t *testing.T) {
