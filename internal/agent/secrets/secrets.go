@@ -157,12 +157,12 @@ func (m *Manager) createFirstKey(ctx context.Context) error {
 	return nil
 }
 
-// fetchSecretKey requests a key from live servers, voters first.
+// fetchSecretKey requests a key from the live servers that may have it, voters first.
 func (m *Manager) fetchSecretKey(ctx context.Context, id string) ([]byte, error) {
 	st := m.view.State()
 	var alive []*argonv1.Server
 	for serverID, s := range st.Servers.All() {
-		if st.Leases.Has(serverID) {
+		if st.Leases.Has(serverID) && !record.Confined(s) {
 			alive = append(alive, s)
 		}
 	}

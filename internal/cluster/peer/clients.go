@@ -148,8 +148,12 @@ func Service[C any](
 	if err != nil {
 		return none, err
 	}
-	return create(httpClient(transport), base.String(), connect.WithInterceptors(interceptors...),
-		connect.WithReadMaxBytes(maxPeerResponse), maxPeerElements.ClientOption(), connect.WithAcceptCompression("gzip", nil, nil)), nil
+	return create(httpClient(transport), base.String(), connect.WithInterceptors(interceptors...), limitResponses()), nil
+}
+
+func limitResponses() connect.ClientOption {
+	return connect.WithClientOptions(
+		connect.WithReadMaxBytes(maxPeerResponse), maxPeerElements.ClientOption(), connect.WithAcceptCompression("gzip", nil, nil))
 }
 
 // httpClient returns a client that follows no redirects. A redirect to an http URL would bypass TLS, and could reach
@@ -167,7 +171,7 @@ func (p *Clients) Peer(serverID string) (peerv1connect.PeerServiceClient, error)
 // PeerAt is like Peer, for a server whose record the caller has.
 func (p *Clients) PeerAt(s *argonv1.Server) peerv1connect.PeerServiceClient {
 	c := p.apiOf(s)
-	return peerv1connect.NewPeerServiceClient(c.http, c.url)
+	return peerv1connect.NewPeerServiceClient(c.http, c.url, limitResponses())
 }
 
 // DialData connects to a server's data port, and negotiates the first of the protocols that the

@@ -35,11 +35,12 @@ func TestPeersLimitResponses(t *testing.T) {
 	images, _ := Service(p, "s", argonv1connect.NewImageServiceClient)
 	ctx := t.Context()
 	for name, err := range map[string]error{
-		"machines": errorOf(machines.StartMachine(ctx, &argonv1.StartMachineRequest{})),
-		"apps":     errorOf(apps.StartApp(ctx, &argonv1.StartAppRequest{})),
-		"volumes":  errorOf(volumes.ScrubVolume(ctx, &argonv1.ScrubVolumeRequest{})),
-		"servers":  errorOf(servers.ListServers(ctx, &argonv1.ListServersRequest{})),
-		"images":   errorOf(images.PruneImages(ctx, &argonv1.PruneImagesRequest{})),
+		"by record": errorOf(p.PeerAt(p.server("s")).FetchSecretKey(ctx, &peerv1.FetchSecretKeyRequest{})),
+		"machines":  errorOf(machines.StartMachine(ctx, &argonv1.StartMachineRequest{})),
+		"apps":      errorOf(apps.StartApp(ctx, &argonv1.StartAppRequest{})),
+		"volumes":   errorOf(volumes.ScrubVolume(ctx, &argonv1.ScrubVolumeRequest{})),
+		"servers":   errorOf(servers.ListServers(ctx, &argonv1.ListServersRequest{})),
+		"images":    errorOf(images.PruneImages(ctx, &argonv1.PruneImagesRequest{})),
 	} {
 		if connect.CodeOf(err) != connect.CodeResourceExhausted {
 			t.Errorf("%s: got %v, want the response refused for its size", name, err)
