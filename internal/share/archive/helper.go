@@ -30,6 +30,8 @@ const HelperCommand = "share-archive"
 
 const (
 	mountTimeout = 2 * time.Minute
+	// maxMemory is enough for the names of about ten million files that have several hard links.
+	maxMemory = 4 << 30
 	// mountPoint is in a tmpfs in the helper's mount namespace.
 	mountPoint = "/tmp/share"
 )
@@ -91,11 +93,16 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 	if err := cmp.Or(err, json.Unmarshal(line, &req)); err != nil {
 		return fmt.Errorf("read request: %w", err)
 	}
+	// The memory that an archive needs depends on the share's files, so the helper must not keep the daemon's OOM protection.
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0); err != nil {
+		return err
+	}
 	mounted, err := mount(ctx, req.Mount)
 	if err != nil {
 		return err
 	}
 	defer mounted.Close()
+	_ = unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: maxMemory, Max: maxMemory}) // It fails if the limit is already lower.
 	if req.Snapshot == "" {
 		return tartree.Extract(input, mountPoint, tartree.Exact)
 	}
