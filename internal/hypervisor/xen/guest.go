@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +30,8 @@ type guest struct {
 	done   chan struct{}
 	// pausedAt is the time of the last call to Pause, in Unix nanoseconds.
 	pausedAt atomic.Int64
+	// screenshot is held while a screenshot is taken, which can need 64 MiB.
+	screenshot sync.Mutex
 }
 
 func (g *guest) ID() string            { return g.id }

@@ -37,6 +37,8 @@ const (
 func (g hvmGuest) Screenshot(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, screenshotTimeout)
 	defer cancel()
+	g.screenshot.Lock()
+	defer g.screenshot.Unlock()
 	conn, err := g.Display(ctx)
 	if err != nil {
 		return nil, err
