@@ -114,7 +114,8 @@ func (d Disk) find() (path string, found bool) {
 	}
 	devices, _ := os.ReadDir("/sys/class/block") // Without sysfs, the disk is reported as missing.
 	for _, device := range devices {
-		if path := filepath.Join("/dev", device.Name()); d.isAt(path) {
+		isVolume := strings.HasPrefix(device.Name(), "nbd") // A guest can write any label to its disk.
+		if path := filepath.Join("/dev", device.Name()); !isVolume && d.isAt(path) {
 			return path, true
 		}
 	}
