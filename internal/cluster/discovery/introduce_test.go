@@ -31,9 +31,10 @@ func TestOnlyServersWithTheVoteRoleCanNameOthers(t *testing.T) {
 		}
 		return c
 	}
+	own := certify("self", true)
 	i := &Introducer{
 		Identity:           func() identity.Server { return identity.Server{ServerID: "self", Address: "127.0.0.1"} },
-		ClientTLS:          certify("self", true).ClientTLS,
+		ClientTLS:          func(id string, protocols ...string) *tls.Config { return own.ClientTLS(id, protocols) },
 		RecordedAsConfined: func(id string) bool { return id == "demoted" },
 		Learn:              func(identity.Endpoint, bool) error { return nil },
 	}
@@ -43,7 +44,7 @@ func TestOnlyServersWithTheVoteRoleCanNameOthers(t *testing.T) {
 			return &peerv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: id}, Others: others}, nil
 		}
 		api := httptest.NewUnstartedServer(connect.NewUnaryHandlerSimple(peerv1connect.PeerServiceIntroduceProcedure, answer))
-		api.TLS = certify(id, id != "confined").ServerTLS(tls.NoClientCert, "http/1.1")
+		api.TLS = certify(id, id != "confined").ServerTLS(tls.NoClientCert, []string{"http/1.1"})
 		api.StartTLS()
 		res, err := i.introduce(t.Context(), api.Listener.Addr().String(), id)
 		api.Close()

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -20,8 +21,9 @@ func TestUnfinishedHeadersCannotExhaustMemory(t *testing.T) {
 	for i := 0; header.Len() < maxHeaderBytes; i++ {
 		fmt.Fprintf(&header, "%x:\n", i)
 	}
+	config := must(json.Marshal(newWorld(t).front.config))
+	p, ln := must(New(config, t.TempDir(), slog.New(slog.DiscardHandler))), listen()
 	runtime.GC()
-	p, ln := must(New([]byte("{}"), t.TempDir(), slog.New(slog.DiscardHandler))), listen()
 	p.memoryLimit = liveBytes() + 64<<20
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
