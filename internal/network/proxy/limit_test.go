@@ -2,57 +2,33 @@ package proxy
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
-	"io"
-	"log/slog"
-	"net"
+	"net/netip"
 	"runtime"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
 
-// Short header fields take many times their size in memory, and a client can send them without ever finishing a request.
-func TestUnfinishedHeadersCannotExhaustMemory(t *testing.T) {
-	var header strings.Builder
-	header.WriteString("GET / HTTP/1.1\r\n")
-	for i := 0; header.Len() < maxHeaderBytes; i++ {
-		fmt.Fprintf(&header, "%x:\n", i)
-	}
-	config := must(json.Marshal(newWorld(t).front.config))
-	p, ln := must(New(config, t.TempDir(), slog.New(slog.DiscardHandler))), listen()
+// An unfinished header of 64 KiB with short fields takes 1 MiB, so the number of connections does not limit the memory.
+func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	runtime.GC()
-	p.memoryLimit = liveBytes() + 64<<20
-	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer cancel()
-	running.Go(func() { p.Serve(ctx, Listeners{HTTP: ln}) })
-
-	closed := make(chan struct{})
-	notify := sync.OnceFunc(func() { close(closed) })
-	// The proxy closes every connection after headerTimeout, which must not count.
-	deadline := time.Now().Add(headerTimeout)
-	for range 256 {
-		conn := must(net.Dial("tcp", ln.Addr().String()))
-		defer conn.Close()
-		running.Go(func() {
-			_, _ = io.WriteString(conn, header.String()) // It fails after an eviction.
-			_, _ = io.Copy(io.Discard, conn)
-			if time.Now().Before(deadline) {
-				notify()
-			}
-		})
+	limit := liveBytes() + 64<<20
+	quiet, flooded := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
+	quiet.admit(netip.MustParsePrefix("192.0.2.1/32"), func() { t.Error("a modest client was disconnected") })
+	for range 128 {
+		var header atomic.Pointer[[1 << 20]byte]
+		header.Store(new([1 << 20]byte))
+		flooded.admit(netip.MustParsePrefix("192.0.2.2/32"), func() { header.Store(nil) })
 	}
-	for time.Now().Before(deadline) {
-		runtime.GC() // The proxy's own process has a memory limit that causes collections.
-		select {
-		case <-closed:
-			return
-		case <-time.After(memoryInterval):
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var limiting sync.WaitGroup
+	defer limiting.Wait()
+	defer cancel()
+	limiting.Go(func() { limitMemory(ctx, limit, quiet, flooded) })
+	for runtime.GC(); liveBytes() > limit; time.Sleep(memoryInterval) {
+		if ctx.Err() != nil {
+			t.Fatalf("%d MiB are in use, want at most %d", liveBytes()>>20, limit>>20)
 		}
 	}
-	t.Error("no connection was closed")
 }

@@ -31,8 +31,6 @@ type Proxy struct {
 	forwarder *httputil.ReverseProxy
 	requests  *fairShare[netip.Prefix]
 	accessLog *accessLog
-	// memoryLimit is maxLiveBytes, except in tests.
-	memoryLimit uint64
 
 	// configuring orders the replacements of the table, and guards digest.
 	configuring sync.Mutex
@@ -41,10 +39,7 @@ type Proxy struct {
 
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
-	p := &Proxy{
-		log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger},
-		memoryLimit: maxLiveBytes,
-	}
+	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
 		return nil, err
@@ -97,7 +92,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
 	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
 	if l.HTTP != nil || l.HTTPS != nil {
-		background.Go(func() { limitMemory(ctx, p.memoryLimit, plainConns, secureConns, p.requests) })
+		background.Go(func() { limitMemory(ctx, maxLiveBytes, plainConns, secureConns, p.requests) })
 	}
 	if l.Relay != nil {
 		defer l.Relay.Close()
