@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"os"
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -105,11 +103,6 @@ func runContainer(dir string, networkArgs []string, log io.Writer) (_ Exit, err 
 	k := &shimState{spec: o.Spec, log: log, exited: make(chan struct{})}
 	if k.spec.UsesHostIDs() {
 		k.users = runc.HostUsers(k.spec.LargeIDs)
-		// The kernel counts epoll watches by user, so the container's root could take all of the daemon's. The container's
-		// memory limit covers its watches instead.
-		if err := os.WriteFile("/proc/sys/fs/epoll/max_user_watches", []byte(strconv.Itoa(math.MaxInt)), 0); err != nil {
-			fmt.Fprintln(log, "lift the limit on epoll watches:", err)
-		}
 	} else {
 		lock, err := k.reserveUsers(dir)
 		if err != nil {
