@@ -56,8 +56,8 @@ export const escapeInvisible = (text: string) =>
 /** Quotes a word for a shell. The result is safe to paste into a terminal. */
 export function shellQuote(word: string): string {
   if (word !== escapeInvisible(word)) return `$'${escapeInvisible(word.replace(/['\\]/g, "\\$&"))}'`;
-  // A backslash goes outside the quotes too, because fish treats it as an escape inside them.
-  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replace(/['\\]/g, "'\\$&'")}'`;
+  // Inside quotes, fish treats a backslash before a quote or another backslash as an escape.
+  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replace(/'|\\(?=['\\]|$)/g, "'\\$&'")}'`;
 }
 
 export const secondsPer: Record<string, number> = { d: 86400, h: 3600, m: 60, s: 1, ms: 0.001 };
