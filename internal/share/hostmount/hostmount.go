@@ -91,6 +91,8 @@ func (t *Table) attach(id string, pid int, source, path string) error {
 	return unix.MoveMount(tree, "", int(target.Fd()), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
 }
 
+var errSymlink = errors.New("the path contains a symbolic link")
+
 // openDir opens a directory, and optionally creates it and its parents. It follows no symlinks, with
 // which a user who can write to a parent could redirect the mount.
 func openDir(path string, create bool) (*os.File, error) {
@@ -99,7 +101,7 @@ func openDir(path string, create bool) (*os.File, error) {
 	case err == nil:
 		return os.NewFile(uintptr(fd), path), nil
 	case errors.Is(err, unix.ELOOP):
-		return nil, errors.New("the path contains a symbolic link")
+		return nil, errSymlink
 	case !create || !errors.Is(err, unix.ENOENT):
 		return nil, err
 	}

@@ -39,7 +39,7 @@ func (t *Table) protect(dir *os.File, path string) error {
 }
 
 // Release makes the mount points that are no longer in use writable again. It calls inUse with the
-// table locked, so a concurrent Attach is not undone.
+// table locked, so a concurrent Attach is not undone. After a failure, the next call tries that mount point again.
 func (t *Table) Release(inUse func(path string) bool) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -48,14 +48,22 @@ func (t *Table) Release(inUse func(path string) bool) (err error) {
 	for _, path := range before {
 		if inUse(path) {
 			kept = append(kept, path)
-		} else if failure := unprotect(path); failure != nil && !errors.Is(failure, os.ErrNotExist) {
+		} else if failure := unprotect(path); failure != nil && !nothingToClear(failure) {
+			kept = append(kept, path)
 			err = errors.Join(err, fmt.Errorf("clear the immutable flag of %s: %w", path, failure))
 		}
 	}
 	if len(kept) == len(before) {
-		return nil
+		return err
 	}
 	return errors.Join(err, t.setProtected(kept))
+}
+
+// nothingToClear reports whether an error of unprotect means that the directory is gone, or that its file system has no
+// such flag.
+func nothingToClear(err error) bool {
+	causes := []error{os.ErrNotExist, errSymlink, unix.ENOTDIR, unix.ENOTTY, unix.EOPNOTSUPP}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
 // unprotect clears the flag of a mount point. It works on a copy of the parent's mount, in which no
