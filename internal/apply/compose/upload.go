@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/sandbox"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -144,10 +145,7 @@ func confine() error {
 		return errors.New("the process was not started in a new mount namespace")
 	}
 	for _, step := range []func() error{
-		func() error { return os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0) },
-		func() error {
-			return unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: helperMemory, Max: helperMemory})
-		},
+		func() error { return sandbox.LimitMemory(helperMemory) },
 		func() error { return unix.Mount("tmpfs", "/proc", "tmpfs", unix.MS_NOEXEC, "size=16m") }, // any directory would do
 		func() error { return unix.Chroot("/proc") },
 		func() error { return os.Chdir("/") },

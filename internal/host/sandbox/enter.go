@@ -56,3 +56,18 @@ func dieWith(parent int) error {
 	}
 	return nil
 }
+
+// LimitMemory limits the data segment of the calling process to the given number of bytes, unless its limit is already
+// lower, and makes the process the OOM killer's first choice. It is for a helper of the daemon whose use of memory depends
+// on untrusted input, and which would otherwise inherit the daemon's OOM protection.
+func LimitMemory(bytes uint64) error {
+	var current unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_DATA, &current); err != nil {
+		return fmt.Errorf("read the memory limit: %w", err)
+	}
+	bytes = min(bytes, current.Cur)
+	if err := unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: bytes, Max: bytes}); err != nil {
+		return fmt.Errorf("limit memory: %w", err)
+	}
+	return os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0)
+}

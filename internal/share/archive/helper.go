@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/sandbox"
 	"github.com/argon-cluster/argon/internal/host/tartree"
 	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
@@ -93,8 +94,8 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 	if err := cmp.Or(err, json.Unmarshal(line, &req)); err != nil {
 		return fmt.Errorf("read request: %w", err)
 	}
-	// The memory that an archive needs depends on the share's files, so the helper must not keep the daemon's OOM protection.
-	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0); err != nil {
+	// ceph-fuse must lose the daemon's OOM protection too, but its threads would count against a limit.
+	if err := sandbox.LimitMemory(unix.RLIM_INFINITY); err != nil {
 		return err
 	}
 	mounted, err := mount(ctx, req.Mount)
@@ -102,7 +103,9 @@ func Serve(ctx context.Context, stdin io.Reader, stdout io.Writer) error {
 		return err
 	}
 	defer mounted.Close()
-	_ = unix.Setrlimit(unix.RLIMIT_DATA, &unix.Rlimit{Cur: maxMemory, Max: maxMemory}) // It fails if the limit is already lower.
+	if err := sandbox.LimitMemory(maxMemory); err != nil {
+		return err
+	}
 	if req.Snapshot == "" {
 		return tartree.Extract(input, mountPoint, tartree.Exact)
 	}
