@@ -19,10 +19,10 @@ const (
 // they have returned.
 type conn struct {
 	net.Conn
-	raw      net.Conn
-	port     *GRPC
-	serverID string
-	limited  func() bool
+	raw     net.Conn
+	port    *GRPC
+	peerID  string
+	limited func() bool
 	// The "in" scanner is used only by the gRPC goroutine that reads the connection. The "out"
 	// scanner is used only by the gRPC goroutine that writes to it.
 	in, out frameScanner
@@ -80,11 +80,11 @@ func (c *conn) Write(p []byte) (int, error) {
 func (c *conn) Close() error {
 	c.mu.Lock()
 	for _, n := range c.held {
-		c.port.requests.Release(c.serverID, 1)
-		c.port.bytes.Release(c.serverID, n)
+		c.port.requests.Release(c.peerID, 1)
+		c.port.bytes.Release(c.peerID, n)
 	}
 	if c.counted {
-		c.port.connections.Release(c.serverID, 1)
+		c.port.connections.Release(c.peerID, 1)
 	}
 	c.held, c.counted = nil, false
 	c.mu.Unlock()
@@ -96,11 +96,11 @@ func (c *conn) Close() error {
 func (c *conn) open(stream uint32, n, maxRequests, maxBytes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.held == nil || !c.port.requests.Acquire(c.serverID, 1, maxRequests) {
+	if c.held == nil || !c.port.requests.Acquire(c.peerID, 1, maxRequests) {
 		return false
 	}
-	if !c.port.bytes.Acquire(c.serverID, n, maxBytes) {
-		c.port.requests.Release(c.serverID, 1)
+	if !c.port.bytes.Acquire(c.peerID, n, maxBytes) {
+		c.port.requests.Release(c.peerID, 1)
 		return false
 	}
 	c.held[stream] = n
@@ -115,7 +115,7 @@ func (c *conn) hold(stream uint32, n int) bool {
 	if _, ok := c.held[stream]; !ok {
 		return true
 	}
-	if !c.port.bytes.Acquire(c.serverID, n, c.port.Bytes) {
+	if !c.port.bytes.Acquire(c.peerID, n, c.port.Bytes) {
 		_ = c.raw.Close() // gRPC notices, drops its buffers and calls Close
 		return false
 	}
@@ -128,7 +128,7 @@ func (c *conn) release(stream uint32, n int) {
 	defer c.mu.Unlock()
 	if n = min(n, c.held[stream]); n > 0 {
 		c.held[stream] -= n
-		c.port.bytes.Release(c.serverID, n)
+		c.port.bytes.Release(c.peerID, n)
 	}
 }
 
@@ -137,8 +137,8 @@ func (c *conn) end(stream uint32) {
 	defer c.mu.Unlock()
 	if n, ok := c.held[stream]; ok {
 		delete(c.held, stream)
-		c.port.requests.Release(c.serverID, 1)
-		c.port.bytes.Release(c.serverID, n)
+		c.port.requests.Release(c.peerID, 1)
+		c.port.bytes.Release(c.peerID, n)
 	}
 }
 

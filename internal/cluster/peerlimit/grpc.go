@@ -47,7 +47,7 @@ type GRPC struct {
 	// Peer returns the server ID of a connection's peer. It also returns a function that reports
 	// whether the limits apply to that peer, because the answer can change while the connection is
 	// open.
-	Peer func(tls.ConnectionState) (serverID string, limited func() bool)
+	Peer func(tls.ConnectionState) (peerID string, limited func() bool)
 	// Priority reports whether calls to a method are still accepted from a server that has reached
 	// its normal limits.
 	Priority func(method string) bool
@@ -97,7 +97,7 @@ func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 		return nil, nil, ErrExceeded // gRPC closes the connection
 	}
 	return &conn{
-		Conn: secure, raw: raw, port: c.port, serverID: id, limited: limited, counted: counted,
+		Conn: secure, raw: raw, port: c.port, peerID: id, limited: limited, counted: counted,
 		in: frameScanner{remaining: prefaceBytes}, held: map[uint32]int{},
 	}, info, nil
 }
@@ -138,7 +138,7 @@ func (g *GRPC) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, h
 		return nil, errRefused
 	}
 	if !g.Priority(info.FullMethod) {
-		tokens, _ := g.running.LoadOrStore(r.conn.serverID, make(chan struct{}, maxRunning))
+		tokens, _ := g.running.LoadOrStore(r.conn.peerID, make(chan struct{}, maxRunning))
 		running := tokens.(chan struct{})
 		select {
 		case running <- struct{}{}:

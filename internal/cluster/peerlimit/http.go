@@ -17,7 +17,7 @@ type HTTP struct {
 	// message at a time, so a request body counts as at most MaxMessage bytes.
 	MaxMessage int
 	// Limited returns the ID of the server or the user that has a connection's certificate, and whether the limits apply to it.
-	Limited func(tls.ConnectionState) (serverID string, limited bool)
+	Limited func(tls.ConnectionState) (peerID string, limited bool)
 
 	usage
 	counted sync.Map // net.Conn to server ID
@@ -122,7 +122,7 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 		return
 	}
 	defer h.bytes.Release(id, size)
-	body := &countedBody{ReadCloser: r.Body, port: h, serverID: id}
+	body := &countedBody{ReadCloser: r.Body, port: h, peerID: id}
 	defer body.release()
 	r = r.WithContext(r.Context()) // a handler must not modify the original
 	r.Body = body
@@ -136,8 +136,8 @@ func requestBytes(r *http.Request) int { return len(r.RequestURI) + headerBytes(
 // counted until the request ends.
 type countedBody struct {
 	io.ReadCloser
-	port     *HTTP
-	serverID string
+	port   *HTTP
+	peerID string
 
 	mu       sync.Mutex // a handler's goroutine may still read when the handler returns
 	held     int
@@ -149,7 +149,7 @@ func (b *countedBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if more := min(n, b.port.MaxMessage-b.held); more > 0 && !b.released {
-		if !b.port.bytes.Acquire(b.serverID, more, b.port.Bytes) {
+		if !b.port.bytes.Acquire(b.peerID, more, b.port.Bytes) {
 			return 0, ErrExceeded
 		}
 		b.held += more
@@ -161,22 +161,22 @@ func (b *countedBody) release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.released = true
-	b.port.bytes.Release(b.serverID, b.held)
+	b.port.bytes.Release(b.peerID, b.held)
 }
 
 // countedWriter counts response data against the caller's byte limit until the caller has read that
 // data.
 type countedWriter struct {
 	http.ResponseWriter
-	port     *HTTP
-	serverID string
+	port   *HTTP
+	peerID string
 }
 
 func (w countedWriter) Write(p []byte) (int, error) {
-	if !w.port.bytes.Acquire(w.serverID, len(p), w.port.Bytes) {
+	if !w.port.bytes.Acquire(w.peerID, len(p), w.port.Bytes) {
 		return 0, ErrExceeded
 	}
-	defer w.port.bytes.Release(w.serverID, len(p))
+	defer w.port.bytes.Release(w.peerID, len(p))
 	return w.ResponseWriter.Write(p)
 }
 

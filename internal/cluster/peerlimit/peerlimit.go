@@ -1,6 +1,6 @@
-// Package peerlimit limits the resources that one untrusted server can consume at another server's
-// port: connections, requests and buffered bytes. It also limits the connections of peers that have
-// not authenticated (docs/decisions/0066).
+// Package peerlimit limits the resources that one peer can consume at a server's port: connections, requests and
+// buffered bytes. A peer is an untrusted server, or a user with a client certificate. The package also limits the
+// connections of peers that have not authenticated (docs/decisions/0066).
 package peerlimit
 
 import (
@@ -8,40 +8,40 @@ import (
 	"sync"
 )
 
-// ErrExceeded is returned when a server has reached one of its limits.
+// ErrExceeded is returned when a peer has reached one of its limits.
 var ErrExceeded = errors.New("the remote server's limit on connections, " +
 	"requests or bytes in flight from one caller was exceeded; try again later")
 
-// Counter tracks each server's usage of one resource, such as connections. The zero value is ready
+// Counter tracks each peer's usage of one resource, such as connections. The zero value is ready
 // to use and is safe for concurrent use.
 type Counter struct {
 	mu   sync.Mutex
 	used map[string]int
 }
 
-// Acquire adds n to a server's count, unless the count would then exceed limit.
-func (c *Counter) Acquire(serverID string, n, limit int) bool {
+// Acquire adds n to a peer's count, unless the count would then exceed limit.
+func (c *Counter) Acquire(peerID string, n, limit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.used[serverID]+n > limit {
+	if c.used[peerID]+n > limit {
 		return false
 	}
 	if c.used == nil {
 		c.used = map[string]int{}
 	}
-	c.used[serverID] += n
+	c.used[peerID] += n
 	return true
 }
 
 // Release subtracts n from a server's count.
-func (c *Counter) Release(serverID string, n int) {
+func (c *Counter) Release(peerID string, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.used[serverID] <= n {
-		delete(c.used, serverID)
+	if c.used[peerID] <= n {
+		delete(c.used, peerID)
 		return
 	}
-	c.used[serverID] -= n
+	c.used[peerID] -= n
 }
 
 // Limits holds the limits that one port applies to each calling server.
