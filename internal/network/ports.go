@@ -325,7 +325,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		}
 		if err != nil {
 			l.ports.o.Log.Warn("failed to accept connection on published port", "port", l.pub.Port, "err", err)
-			if backoff.Sleep(ctx, 100*time.Millisecond) != nil { // The usual cause is too many open files.
+			if backoff.Sleep(ctx, backoff.AcceptPause) != nil {
 				return
 			}
 			continue

@@ -71,11 +71,10 @@ func (b *bus) serveGates(ctx context.Context) {
 	var gates sync.WaitGroup
 	defer gates.Wait()
 	defer context.AfterFunc(ctx, func() { _ = b.gates.Close() })()
-	for ctx.Err() == nil {
-		local, err := b.gates.Accept()
+	for {
+		local, err := backoff.Accept(b.gates.Accept)
 		if err != nil {
-			_ = backoff.Sleep(ctx, acceptPause)
-			continue
+			return
 		}
 		gates.Go(func() {
 			defer local.Close()

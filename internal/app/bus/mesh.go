@@ -35,9 +35,8 @@ const (
 	startTimeout = 10 * time.Second
 	// relayBuffer is the read buffer of a connection, and the maximum length of its CONNECT line.
 	relayBuffer = 32 << 10
-	// acceptPause is the delay after a failed Accept. warnInterval is the minimum interval between
-	// warnings that clients can trigger.
-	acceptPause, warnInterval = 100 * time.Millisecond, time.Minute
+	// warnInterval is the minimum interval between warnings that clients can trigger.
+	warnInterval = time.Minute
 )
 
 // MeshOptions configures a Mesh.
@@ -148,7 +147,7 @@ func (m *Mesh) serve(ctx context.Context, ln net.Listener, handle func(context.C
 		}
 		if err != nil { // out of file descriptors, for example
 			_ = m.unavailable(ctx, err)
-			_ = backoff.Sleep(ctx, acceptPause)
+			_ = backoff.Sleep(ctx, backoff.AcceptPause)
 			continue
 		}
 		connections.Go(func() {

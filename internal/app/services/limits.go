@@ -42,7 +42,8 @@ const (
 	maxRejections = 64
 	// grpcFrameHeader is the size in bytes of the header that precedes each gRPC message.
 	grpcFrameHeader = 5
-	acceptPause     = 100 * time.Millisecond
+	// refusalTimeout bounds the response to a connection beyond the limit.
+	refusalTimeout = 100 * time.Millisecond
 )
 
 var (
@@ -71,7 +72,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		if l.open.TryAdd(1, MaxConnections) {
 			return &countedConn{Conn: conn, release: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
 		}
-		_ = conn.SetWriteDeadline(time.Now().Add(acceptPause))
+		_ = conn.SetWriteDeadline(time.Now().Add(refusalTimeout))
 		_, _ = fmt.Fprintf(conn, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"+
 			`{"error":"too many connections (limit: %d per container)"}`+"\n", MaxConnections)
 		_ = conn.Close()

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"sync"
-	"time"
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
@@ -88,7 +87,7 @@ func (d *Port) run(ctx context.Context, ln net.Listener) error {
 			return nil
 		case err != nil:
 			d.log.Warn("data port accept failed; retrying", "err", err)
-			_ = backoff.Sleep(ctx, 100*time.Millisecond) // The usual cause is too many open files.
+			_ = backoff.Sleep(ctx, backoff.AcceptPause)
 			continue
 		}
 		pending := d.pending.Track(conn)

@@ -48,8 +48,9 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// acceptPause is the delay after a failure to accept a connection.
-const acceptPause = 100 * time.Millisecond
+// AcceptPause is the delay after a failure to accept a connection. It is for the loops that report such failures, and
+// therefore cannot use Accept.
+const AcceptPause = 100 * time.Millisecond
 
 // Accept calls a listener's accept function again while it fails with a system error, which usually means that too many
 // files are open. It returns any other error, such as that of a closed listener.
@@ -59,7 +60,7 @@ func Accept[C any](accept func() (C, error)) (C, error) {
 		if _, temporary := errors.AsType[syscall.Errno](err); !temporary {
 			return conn, err
 		}
-		time.Sleep(acceptPause)
+		time.Sleep(AcceptPause)
 	}
 }
 

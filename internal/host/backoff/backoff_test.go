@@ -83,7 +83,7 @@ func TestAccept(t *testing.T) {
 			err, results = results[0], results[1:]
 			return len(results), err
 		}
-		if left, err := Accept(accept); err != nil || left != 1 || time.Since(began) != 2*acceptPause {
+		if left, err := Accept(accept); err != nil || left != 1 || time.Since(began) != 2*AcceptPause {
 			t.Errorf("got %v after %v, with %d results left", err, time.Since(began), left)
 		}
 		if _, err := Accept(accept); !errors.Is(err, net.ErrClosed) {
