@@ -20,13 +20,15 @@ type HTTP struct {
 	Limited func(tls.ConnectionState) (peerID string, limited bool)
 
 	usage
-	counted sync.Map // net.Conn to server ID
+	counted sync.Map // net.Conn to peer ID
 }
 
-// origin describes the connection of a request. Its pending field may be nil.
+// origin describes where a request came from. Its pointers may be nil.
 type origin struct {
 	port    *HTTP
 	pending *PendingConn
+	// request counts the request itself as unauthenticated.
+	request *PendingConn
 }
 
 type originKey struct{}
@@ -44,7 +46,7 @@ func (h *HTTP) Apply(s *http.Server) {
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(next, w, r) })
 	s.ConnState = h.connState
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
-		return context.WithValue(ctx, originKey{}, origin{h, pendingOf(conn)})
+		return context.WithValue(ctx, originKey{}, origin{port: h, pending: pendingOf(conn)})
 	}
 }
 
@@ -52,7 +54,8 @@ func (h *HTTP) Apply(s *http.Server) {
 // that user's token. The connection stops counting as unauthenticated, unless the user has too many.
 func ServeUser(next http.Handler, w http.ResponseWriter, r *http.Request, userID string) {
 	o := originOf(r)
-	if o.pending != nil {
+	if o.request != nil {
+		o.request.Authenticated()
 		o.pending.authenticatedAs(userID)
 	}
 	if o.port == nil {
@@ -104,10 +107,26 @@ func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 		h.serveLimited(next, w, r, id)
 		return
 	}
-	if pending := originOf(r).pending; pending != nil && len(r.TLS.VerifiedChains) == 0 {
-		pending.Charge(ConnectionBytes + requestBytes(r)) // a handler costs about as much as a connection
+	o := originOf(r)
+	if o.pending == nil || len(r.TLS.VerifiedChains) > 0 {
+		next.ServeHTTP(w, r)
+		return
 	}
+	// A handler costs about as much as a connection. It counts by itself, because a token in another request can exempt
+	// its connection at any time.
+	o.request = o.pending.pending.Track(o.pending)
+	defer o.request.Authenticated()
+	o.request.Charge(requestBytes(r))
+	serveAndFlush(next, w, r.WithContext(context.WithValue(r.Context(), originKey{}, o)))
+}
+
+// serveAndFlush returns only when an HTTP/2 client has accepted the response. Otherwise net/http would wait for that after
+// the handler, and keep the request in memory when it no longer counts.
+func serveAndFlush(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	next.ServeHTTP(w, r)
+	if r.ProtoMajor == 2 {
+		_ = http.NewResponseController(w).Flush() // It fails if the client has gone.
+	}
 }
 
 func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Request, id string) {
@@ -126,11 +145,14 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 	defer body.release()
 	r = r.WithContext(r.Context()) // a handler must not modify the original
 	r.Body = body
-	next.ServeHTTP(countedWriter{w, h, id}, r)
+	serveAndFlush(next, countedWriter{w, h, id}, r)
 }
 
 // requestBytes estimates the memory of a request before its body is read.
-func requestBytes(r *http.Request) int { return len(r.RequestURI) + headerBytes(r.Header) }
+func requestBytes(r *http.Request) int {
+	const trailerBytes = 128 // net/http moves each name in the Trailer header to two maps.
+	return len(r.RequestURI) + headerBytes(r.Header) + trailerBytes*len(r.Trailer)
+}
 
 // countedBody counts the bytes read from a request body against the caller's limit. They stay
 // counted until the request ends.

@@ -33,7 +33,7 @@ func (c *Counter) Acquire(peerID string, n, limit int) bool {
 	return true
 }
 
-// Release subtracts n from a server's count.
+// Release subtracts n from a peer's count.
 func (c *Counter) Release(peerID string, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,7 +1,7 @@
 package peerlimit
 
 import (
-	"bufio"
+	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
@@ -11,8 +11,12 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
+
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 )
 
 // fakeConn records that it was closed, and has endless input.
@@ -126,29 +130,79 @@ func TestUserCannotExemptAnyNumberOfConnections(t *testing.T) {
 	}
 }
 
-func TestHTTPRequestsWithoutCertificateStayPending(t *testing.T) {
+func TestStalledHTTPRequestsAreCounted(t *testing.T) {
 	const capacity = 8
-	s := httptest.NewUnstartedServer(http.NotFoundHandler())
-	s.Listener = NewPending(capacity).Listener(s.Listener)
-	(&HTTP{Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
 	cert, pool := clientCertificate(t)
-	s.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool}
-	s.StartTLS()
-	t.Cleanup(s.Close)
-	for _, certs := range [][]tls.Certificate{nil, {cert}} {
-		conn, err := tls.Dial("tcp", s.Listener.Addr().String(), &tls.Config{Certificates: certs, InsecureSkipVerify: true})
-		must(t, err)
-		must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
-		input := bufio.NewReader(conn)
-		for i := 0; i < capacity && err == nil; i++ {
-			_, _ = io.WriteString(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n\r\n") // ReadResponse reports the error
-			_, err = http.ReadResponse(input, &http.Request{Method: http.MethodHead})
-		}
-		if anonymous := certs == nil; anonymous != (err != nil) {
-			t.Errorf("anonymous: %v, but %d requests ended with %v", anonymous, capacity, err)
-		}
-		_ = conn.Close()
+	limits := Limits{Connections: 1, Requests: capacity, Bytes: 1 << 20}
+	stalled := slices.Repeat([]string{"/"}, 2*capacity)
+	for name, tt := range map[string]struct {
+		certs   []tls.Certificate
+		paths   []string
+		trailer string
+		want    string
+	}{
+		"without a token":     {paths: stalled, want: "closed"},
+		"with many trailers":  {paths: stalled[:3], trailer: trailerNames(600), want: "closed"},
+		"after a token":       {paths: append([]string{"/token"}, stalled...), want: "closed"},
+		"each with a token":   {paths: slices.Repeat([]string{"/token"}, capacity+1), want: "429"},
+		"with a certificate":  {certs: []tls.Certificate{cert}, paths: stalled, want: "200"},
+		"few without a token": {paths: stalled[:3], want: "200"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			short := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok") })
+			mux := http.NewServeMux()
+			mux.Handle("/", short)
+			mux.HandleFunc("/token", func(w http.ResponseWriter, r *http.Request) { ServeUser(short, w, r, "user") })
+			s := httptest.NewUnstartedServer(mux)
+			s.Listener, s.EnableHTTP2 = NewPending(capacity).Listener(s.Listener), true
+			(&HTTP{Limits: limits, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+			s.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool}
+			s.StartTLS()
+			t.Cleanup(s.Close)
+			client := &tls.Config{Certificates: tt.certs, InsecureSkipVerify: true, NextProtos: []string{"h2"}}
+			conn, err := tls.Dial("tcp", s.Listener.Addr().String(), client)
+			must(t, err)
+			defer conn.Close()
+			must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+			if got := stallRequests(conn, tt.paths, tt.trailer); got != tt.want {
+				t.Errorf("the last request ended with %s, want %s", got, tt.want)
+			}
+		})
 	}
+}
+
+func trailerNames(n int) (list string) {
+	for i := range n {
+		list += fmt.Sprintf("a%d,", i)
+	}
+	return list
+}
+
+// stallRequests sends HTTP/2 requests with a receive window of zero. It returns the last status, or "closed".
+func stallRequests(conn net.Conn, paths []string, trailer string) (status string) {
+	var block bytes.Buffer
+	encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(conn, conn)
+	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+	// ReadFrame reports the errors of all writes.
+	_, _ = io.WriteString(conn, http2.ClientPreface)
+	_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+	for i, path := range paths {
+		block.Reset()
+		for _, f := range [][2]string{{":method", "GET"}, {":scheme", "https"}, {":path", path}, {"trailer", trailer}} {
+			_ = encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]})
+		}
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: uint32(2*i + 1), BlockFragment: block.Bytes(), EndHeaders: true})
+		for status = ""; status == ""; {
+			frame, err := framer.ReadFrame()
+			if err != nil {
+				return "closed"
+			}
+			if headers, ok := frame.(*http2.MetaHeadersFrame); ok {
+				status = headers.PseudoValue("status")
+			}
+		}
+	}
+	return status
 }
 
 // clientCertificate returns a self-signed certificate, and a pool that trusts it.
