@@ -53,14 +53,35 @@ type backend struct {
 	failedAt    atomic.Pointer[time.Time]
 }
 
-func newBackend(config Backend, dial dialFunc) *backend {
+// dialer opens the connections to backends.
+type dialer struct {
+	dial dialFunc
+	// writers has a slot for each write in progress to a gRPC backend. While such a backend does not read, the transport
+	// keeps a buffer of up to 512 KiB for each call, even after its client has gone.
+	writers *fairShare[Backend]
+}
+
+// watchedConn has a slot in a fairShare during each write. It is closed if it loses the slot.
+type watchedConn struct {
+	net.Conn
+
+	backend Backend
+	writers *fairShare[Backend]
+}
+
+func (c watchedConn) Write(p []byte) (int, error) {
+	defer c.writers.admit(c.backend, func() { _ = c.Close() })()
+	return c.Conn.Write(p)
+}
+
+func newBackend(config Backend, d dialer) *backend {
 	b := &backend{}
 	b.removed, b.markRemoved = context.WithCancel(context.Background())
 	b.http1 = &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
-			conn, err := dial(ctx, config)
+			conn, err := d.dial(ctx, config)
 			if err != nil {
 				b.failedAt.Store(new(time.Now()))
 				return nil, fmt.Errorf("%w: %w", errDial, err)
@@ -71,9 +92,16 @@ func newBackend(config Backend, dial dialFunc) *backend {
 		MaxResponseHeaderBytes: maxHeaderBytes, ExpectContinueTimeout: continueTimeout, DisableCompression: true,
 	}
 	b.http2 = b.http1.Clone()
+	b.http2.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := b.http1.DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return watchedConn{conn, config, d.writers}, nil
+	}
 	b.http2.Protocols = &http.Protocols{}
 	b.http2.Protocols.SetUnencryptedHTTP2(true)
-	b.http2.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: receiveWindow}
+	b.http2.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: receiveWindow, WriteByteTimeout: stallTimeout}
 	return b
 }
 

@@ -120,18 +120,30 @@ func (f *fairShare[K]) remove(s *slot[K]) {
 	}
 }
 
-// limitMemory disconnects the clients with the most connections or requests while the live heap exceeds limit. It returns
-// when ctx is done.
-func limitMemory(ctx context.Context, limit uint64, shares ...*fairShare[netip.Prefix]) {
+// limitMemory closes connections while the live heap exceeds limit: first those of the backends that a write is waiting for,
+// and then those of the clients with the most connections or requests. It returns when ctx is done.
+func limitMemory(ctx context.Context, limit uint64, writers *fairShare[Backend], clients ...*fairShare[netip.Prefix]) {
 	for backoff.Sleep(ctx, memoryInterval) == nil {
-		if liveBytes() <= limit {
+		if excessBytes(limit) == 0 {
 			continue
 		}
-		runtime.GC() // The figure may predate the last evictions.
-		if live := liveBytes(); live > limit {
-			evictHeaviest(1+int((live-limit)>>20), shares) // Assume that each eviction frees 1 MiB.
+		if evictHeaviest(writers.limit, writers) > 0 {
+			_ = backoff.Sleep(ctx, memoryInterval) // The blocked calls need a moment to end.
+		}
+		if excess := excessBytes(limit); excess > 0 {
+			evictHeaviest(1+int(excess>>20), clients...) // Assume that each eviction frees 1 MiB.
 		}
 	}
+}
+
+// excessBytes returns the amount by which the live heap exceeds limit.
+func excessBytes(limit uint64) uint64 {
+	if liveBytes() <= limit {
+		return 0
+	}
+	runtime.GC() // The figure may predate the last evictions.
+	runtime.GC() // A sync.Pool keeps free buffers through one collection.
+	return max(liveBytes(), limit) - limit
 }
 
 // liveBytes returns the size of the heap that was in use at the last garbage collection.
@@ -141,11 +153,11 @@ func liveBytes() uint64 {
 	return sample[0].Value.Uint64()
 }
 
-// evictHeaviest takes up to n slots from the clients that have the most in any share.
-func evictHeaviest(n int, shares []*fairShare[netip.Prefix]) {
-	for range n {
-		var from *fairShare[netip.Prefix]
-		var victim *slot[netip.Prefix]
+// evictHeaviest takes up to n slots from the clients that have the most in any share, and returns their number.
+func evictHeaviest[K comparable](n int, shares ...*fairShare[K]) int {
+	for evicted := range n {
+		var from *fairShare[K]
+		var victim *slot[K]
 		most := 0
 		for _, share := range shares {
 			if s, held := share.heaviest(); held > most {
@@ -153,11 +165,12 @@ func evictHeaviest(n int, shares []*fairShare[netip.Prefix]) {
 			}
 		}
 		if victim == nil {
-			return
+			return evicted
 		}
 		from.release(victim)
 		victim.evict()
 	}
+	return n
 }
 
 // fairListener limits its open connections with a fairShare.

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"runtime"
 	"sync"
@@ -25,10 +26,28 @@ func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	var limiting sync.WaitGroup
 	defer limiting.Wait()
 	defer cancel()
-	limiting.Go(func() { limitMemory(ctx, limit, quiet, flooded) })
+	limiting.Go(func() { limitMemory(ctx, limit, newFairShare[Backend](1), quiet, flooded) })
 	for runtime.GC(); liveBytes() > limit; time.Sleep(memoryInterval) {
 		if ctx.Err() != nil {
 			t.Fatalf("%d MiB are in use, want at most %d", liveBytes()>>20, limit>>20)
 		}
+	}
+}
+
+func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
+	runtime.GC()
+	limit := liveBytes() + 32<<20
+	near, far := net.Pipe()
+	defer far.Close()
+	d := dialer{func(context.Context, Backend) (net.Conn, error) { return near, nil }, newFairShare[Backend](maxRequests)}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var limiting sync.WaitGroup
+	defer limiting.Wait()
+	defer cancel()
+	conn := must(newBackend(Backend{}, d).http2.DialContext(ctx, "", ""))
+	defer context.AfterFunc(ctx, func() { _ = far.Close() })()
+	limiting.Go(func() { limitMemory(ctx, limit, d.writers) })
+	if _, err := conn.Write(make([]byte, 256<<20)); err == nil || ctx.Err() != nil {
+		t.Errorf("the write ended with %v, and the test with %v", err, ctx.Err())
 	}
 }

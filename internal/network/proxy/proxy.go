@@ -30,6 +30,7 @@ type Proxy struct {
 	table     atomic.Pointer[table]
 	forwarder *httputil.ReverseProxy
 	requests  *fairShare[netip.Prefix]
+	dialer    dialer
 	accessLog *accessLog
 
 	// configuring orders the replacements of the table, and guards digest.
@@ -40,6 +41,7 @@ type Proxy struct {
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
 	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
+	p.dialer = dialer{dial: p.dialBackend, writers: newFairShare[Backend](maxRequests)}
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
 		return nil, err
@@ -57,7 +59,7 @@ func (p *Proxy) configure(encoded []byte) error {
 	p.configuring.Lock()
 	defer p.configuring.Unlock()
 	old := p.table.Load()
-	next, err := newTable(c, old, p.dialBackend)
+	next, err := newTable(c, old, p.dialer)
 	if err != nil {
 		return err
 	}
@@ -92,7 +94,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
 	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
 	if l.HTTP != nil || l.HTTPS != nil {
-		background.Go(func() { limitMemory(ctx, maxLiveBytes, plainConns, secureConns, p.requests) })
+		background.Go(func() { limitMemory(ctx, maxLiveBytes, p.dialer.writers, plainConns, secureConns, p.requests) })
 	}
 	if l.Relay != nil {
 		defer l.Relay.Close()

@@ -59,7 +59,7 @@ type routeState struct {
 }
 
 // newTable prepares a Config. It reuses the unchanged parts of the old table, and creates new backends with dial.
-func newTable(c Config, old *table, dial dialFunc) (t *table, err error) {
+func newTable(c Config, old *table, dial dialer) (t *table, err error) {
 	t = &table{
 		Config: c, local: map[network.Target]string{}, sites: map[string]*site{}, routes: map[string]*route{},
 		backends: map[Backend]*backend{},
@@ -104,7 +104,7 @@ func newSite(c Site, old *site, thumbprint string) (s *site, err error) {
 	return s, err
 }
 
-func (t *table) addRoute(c Route, old *table, dial dialFunc) *route {
+func (t *table) addRoute(c Route, old *table, dial dialer) *route {
 	r := &route{Route: c, routeState: &routeState{}}
 	if was := old.routes[c.ID]; was != nil {
 		r.routeState = was.routeState
