@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
+	"golang.org/x/sync/semaphore"
 )
 
 // MaxMessage is the maximum size of a message in bytes. Streams carry images in chunks of at most 1
@@ -37,8 +38,9 @@ type API struct {
 	local Local
 	log   *slog.Logger
 
-	freezer *volumes.Freezer
-	compose compose.Uploads
+	freezer    *volumes.Freezer
+	compose    compose.Uploads
+	converting *semaphore.Weighted
 	// limiter limits logins, and the audit entries of each caller.
 	limiter authn.Limiter
 	// backups holds the IDs of the confined servers that are receiving a copy of the catalog.
@@ -61,7 +63,7 @@ type API struct {
 func New(local Local, log *slog.Logger) *API {
 	return &API{
 		local: local, log: log, freezer: volumes.NewFreezer(), compose: compose.NewUploads(),
-		recorder: tasks.NewRecorder(permissionOfTask),
+		converting: semaphore.NewWeighted(1), recorder: tasks.NewRecorder(permissionOfTask),
 	}
 }
 

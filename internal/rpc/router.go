@@ -108,7 +108,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{clusters.Events{Env: env}}, with))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{images.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{
-		machines.Service{Env: env, Freezer: a.freezer},
+		machines.Service{Env: env, Freezer: a.freezer, Converting: a.converting},
 	}, with))
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(usage.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{networkService{Env: env}, routeService{Env: env}}, with))

@@ -87,6 +87,11 @@ func (m *Machine) noteSetting(key, value string) {
 	m.note("setting %.60s is not imported: %.100q", key, value)
 }
 
+// noteOption shortens the device's name first, because it would otherwise be copied for each of the options.
+func (m *Machine) noteOption(device, option, value string) {
+	m.noteSetting(fmt.Sprintf("%.30s %s", device, option), value)
+}
+
 // addContainerNIC adds a NIC. The NICs of a system container are named eth0, eth1 and so on.
 func (m *Machine) addContainerNIC(name, mac string, addresses ...string) {
 	if now := "eth" + strconv.Itoa(len(m.Spec.GetNetworks())); name != now {
@@ -198,7 +203,7 @@ func (m *Machine) applyProxmoxNIC(key string, options map[string]string) {
 			megabytes, _ := strconv.ParseFloat(value, 64)
 			m.Spec.Limits.NetworkBytesPerSecond = uint64(min(max(megabytes, 0), 1e6) * 1e6)
 		default:
-			m.noteSetting(key+" "+option, value)
+			m.noteOption(key, option, value)
 		}
 	}
 }
@@ -228,7 +233,7 @@ func (m *Machine) applyIncusContainer(i *incusInstance) error {
 		}
 		for _, option := range slices.Sorted(maps.Keys(d)) {
 			if !slices.Contains(converted, option) {
-				m.noteSetting(name+" "+option, d[option])
+				m.noteOption(name, option, d[option])
 			}
 		}
 	}

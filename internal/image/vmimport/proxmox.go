@@ -116,14 +116,18 @@ func compareNumbered(a, b string) int {
 
 // parseProxmox returns the current settings of a configuration.
 func parseProxmox(text string) map[string]string {
-	conf := map[string]string{}
+	values := map[string][]string{}
 	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
 	for line := range strings.Lines(now) {
 		key, value, _ := strings.Cut(line, ":")
-		if strings.HasPrefix(key, "lxc.") { // Such keys can be repeated.
-			value = conf[key] + "\n" + strings.TrimSpace(value)
+		if !strings.HasPrefix(key, "lxc.") { // Only such keys can be repeated.
+			delete(values, key)
 		}
-		conf[key] = strings.TrimSpace(value)
+		values[key] = append(values[key], strings.TrimSpace(value))
+	}
+	conf := map[string]string{}
+	for key, list := range values {
+		conf[key] = strings.TrimSpace(strings.Join(list, "\n"))
 	}
 	return conf
 }

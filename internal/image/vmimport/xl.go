@@ -19,10 +19,14 @@ import (
 
 // This file reads Xen domain configurations; see xl.cfg(5).
 
+const xlQuoted = `"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'`
+
 var (
+	xlString   = regexp.MustCompile(`^(?:` + xlQuoted + `)$`)
 	xlDiskList = regexp.MustCompile(`(?m)^\s*disk\s*=\s*\[`)
-	// xlToken matches a comment, a string, a word, or any other single character.
-	xlToken = regexp.MustCompile(`#.*|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|[\w.]+|\S`)
+	// xlToken matches a comment, a string, a word, or any other single character. A quote that is never closed takes the rest
+	// of its line, which would otherwise be scanned again for each further quote.
+	xlToken = regexp.MustCompile(`#.*|` + xlQuoted + `|["'].*|[\w.]+|\S`)
 	// xlPartition matches the name of a disk that the guest sees as a partition.
 	xlPartition = regexp.MustCompile(`^(xv|s|h)d[a-z]+\d+$`)
 	xlRoot      = regexp.MustCompile(`root=/dev/(\w+)`)
@@ -68,7 +72,7 @@ func parseXLValue(tokens []string) (values, rest []string, ok bool) {
 			depth++
 		case t == "]" && depth > 0:
 			depth--
-		case len(t) > 1 && (t[0] == '"' || t[0] == '\''):
+		case xlString.MatchString(t):
 			values = append(values, xlUnescape.Replace(t[1:len(t)-1]))
 		case t[0] >= '0' && t[0] <= '9':
 			values = append(values, t)

@@ -10,9 +10,13 @@ import (
 )
 
 // ConvertMachineDefinition converts another product's machine definition to a spec.
-func (Service) ConvertMachineDefinition(
-	_ context.Context, req *argonv1.ConvertMachineDefinitionRequest,
+func (s Service) ConvertMachineDefinition(
+	ctx context.Context, req *argonv1.ConvertMachineDefinitionRequest,
 ) (*argonv1.ConvertMachineDefinitionResponse, error) {
+	if err := s.Converting.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer s.Converting.Release(1)
 	res, err := vmimport.Convert(req)
 	if err != nil {
 		// truncate and sanitize the error, because parsers quote their input

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -23,6 +24,8 @@ type Service struct {
 	Env *resource.Env
 	// Freezer freezes guest file systems. All operations of a server must share it.
 	Freezer *volumes.Freezer
+	// Converting keeps the parsers of untrusted definitions to one core. Only ConvertMachineDefinition needs it.
+	Converting *semaphore.Weighted
 }
 
 // checkPlaceable returns an error if no server can currently run the machine.
