@@ -123,6 +123,7 @@ func TestCompromisedServer(t *testing.T) {
 		mustSucceed(t, errors.Join(voter.Volumes.Create(ctx, v), voter.Events.Append(ctx, first), store.PutUsage(ctx, &argonv1.Usage{ServerId: me})))
 		for name, err := range map[string]error{
 			"foreign usage":         store.PutUsage(ctx, &argonv1.Usage{ServerId: a.member.ID()}),
+			"usage of 1,000 disks":  store.PutUsage(ctx, &argonv1.Usage{ServerId: me, Disks: slices.Repeat([]*argonv1.DiskUsage{{}}, 1000)}),
 			"foreign volume status": store.PutVolumeStatus(ctx, &argonv1.PrimaryStatus{VolumeId: v.GetMeta().GetId()}),
 			"foreign server event":  store.Events.Append(ctx, &argonv1.Event{Kind: "server", SubjectId: a.member.ID()}),
 			"audit event":           store.Events.Append(ctx, &argonv1.Event{Kind: record.AuditKind}),

@@ -166,7 +166,7 @@ func (c call) reportUsage(ctx context.Context, req *confinedv1.ReportUsageReques
 	if err := c.spend(ctx, req, minWrite); err != nil {
 		return nil, err
 	}
-	if err := checkReport(u, maxUsage); err != nil {
+	if err := cmp.Or(checkReport(u, maxUsage), checkDiskCount(len(u.GetDisks()))); err != nil {
 		return nil, err
 	}
 	return &confinedv1.ReportUsageResponse{}, c.Store.PutUsage(ctx, u)

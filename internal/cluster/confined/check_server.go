@@ -21,6 +21,8 @@ const (
 	maxLeaveParallel = 64
 	// maxCapability is the highest value of the Capability enum that a server may report.
 	maxCapability = 64
+	// maxDisks limits the disks in a server's record and in its usage. Placement compares each of one list with the other.
+	maxDisks = 512
 	// maxQEMUSupport limits the size of Server.qemu, in bytes.
 	maxQEMUSupport = 2 << 10
 	// maxRunID limits the length of the IDs with which a server reports its stop and start.
@@ -183,6 +185,9 @@ func validKey(key string) bool {
 // disks validates a server's report of its disks. The server may not change the disk settings that
 // an operator has made.
 func disks(was, is, next *argonv1.Server) error {
+	if err := checkDiskCount(len(is.GetDisks())); err != nil {
+		return err
+	}
 	for _, d := range is.GetDisks() {
 		name := record.DiskName(d)
 		if old := record.Disk(was, name); old != nil && (old.GetClass() != d.GetClass() || old.GetLeaving() != d.GetLeaving()) {
@@ -190,6 +195,13 @@ func disks(was, is, next *argonv1.Server) error {
 		}
 	}
 	next.Disks = is.GetDisks()
+	return nil
+}
+
+func checkDiskCount(n int) error {
+	if n > maxDisks {
+		return denied("report %d disks (limit %d)", n, maxDisks)
+	}
 	return nil
 }
 

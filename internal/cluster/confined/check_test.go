@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -155,6 +156,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"another server's address for data", s("me", func(s *server) { s.DataAddress = "192.0.2.2" }), "of server other"},
 		{"another server's WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) }), "of server other"},
 		{"a malformed WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) + "\n" }), "invalid WireGuard key"},
+		{"too many disks", s("me", func(s *server) { s.Disks = slices.Repeat(s.Disks, maxDisks+1) }), "report 513 disks"},
 		{"undoing a disk's removal", s("me", func(s *server) { s.Disks[0].Leaving = false }), "removal of disk"},
 		{"an evacuation", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true, Evacuate: true} }), "drain"},
 		{"a huge server record", s("me", func(s *server) { s.Version = strings.Repeat("x", maxServer) }), "bytes"},
@@ -217,6 +219,8 @@ func TestCheckUpdate(t *testing.T) {
 		{"a foreign base", v("v-me", func(v *volume) { v.Base = &argonv1.Base{VolumeId: "foreign"} }), "base"},
 		{"removing own volume", v("v-me", func(v *volume) { v.Removing = true }), "removing"},
 		{"unrequested resize", v("v-me", func(v *volume) { v.SizeBytes++ }), "size_bytes"},
+		{"a checkpoint's snapshot", v("v-me", snapshot(0)), ""},
+		{"a snapshot that is larger than its volume", v("v-me", snapshot(1<<62)), "snapshots"},
 		{"deleting a snapshot", v("v-me", func(v *volume) { v.Snapshots = nil }), "snapshots"},
 		{"unrequested rollback", v("v-me", func(v *volume) { v.RollbackTo = 1 }), "rollback_to"},
 
@@ -466,5 +470,16 @@ func TestRecordsCannotBePadded(t *testing.T) {
 		if _, err := checkUpdate(st, "me", []named{r}); !errors.Is(err, errDenied) || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+}
+
+// snapshot returns a change that adds the snapshot of a checkpoint, and overstates its size by extra bytes.
+func snapshot(extra uint64) func(*volume) {
+	return func(v *volume) {
+		v.Snapshots = append(v.Snapshots, &argonv1.Snapshot{
+			Id: v.NextSnapshotId, Name: "checkpoint-taking", Group: "taking", State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING,
+			SizeBytes: v.SizeBytes + extra,
+		})
+		v.NextSnapshotId++
 	}
 }

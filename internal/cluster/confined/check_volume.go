@@ -185,7 +185,9 @@ func (c checker) addSnapshot(was, is, next *catalogv1.Volume) {
 	again := slices.ContainsFunc(was.GetSnapshots(), func(old *argonv1.Snapshot) bool { return old.GetGroup() == s.GetGroup() })
 	wellFormed := s.GetId() == max(was.GetNextSnapshotId(), 1) && s.GetName() == "checkpoint-"+strings.ToLower(s.GetGroup()) &&
 		s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && checkReport(s, maxText) == nil
-	if taking && !again && wellFormed && was.GetRestore() == nil {
+	// The size counts toward the project's quota. Backups decide about the snapshots that name them.
+	harmless := s.GetSizeBytes() == was.GetSizeBytes() && s.GetBackupJobId()+s.GetBackupTargetId() == ""
+	if taking && !again && wellFormed && harmless && was.GetRestore() == nil {
 		next.Snapshots, next.NextSnapshotId = append(next.Snapshots, s), s.GetId()+1
 	}
 }
