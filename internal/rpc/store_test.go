@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 
 	"connectrpc.com/connect"
@@ -9,7 +10,9 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 func TestStoreKeyIsProtected(t *testing.T) {
@@ -39,5 +42,31 @@ func TestNewDefaultStoreConflictsWithItsRemoval(t *testing.T) {
 	w.must(err)
 	if err := removal.Commit(t.Context()); !errors.Is(err, catalog.ErrConflict) {
 		t.Errorf("removal that was planned earlier: got %v, want a conflict", err)
+	}
+}
+
+func TestSharesInCephNeedAGrant(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Admin, "shop")
+	w.changeServer("A", func(s *argonv1.Server) {
+		for _, c := range []argonv1.Capability{record.CapContainers, record.CapNFSServer, record.CapCephFSGateway, record.CapCephFSClient} {
+			record.SetCapability(s, c, true)
+		}
+	})
+	store := &catalogv1.Store{Meta: &argonv1.Meta{Id: "B", Name: "big"}, Ceph: &argonv1.CephConnection{FileSystem: "fs"}}
+	w.must(w.store.Stores.Create(t.Context(), store))
+	w.root.in("shop").ok("CreateShare", `{"name": "files", "spec": {"store": "big"}}`)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	uses := [][2]string{
+		{"CreateShare", `{"name": "own", "spec": {"store": "big"}}`},
+		{"UpdateShare", `{"name": "files", "spec": {"export": {"allow": [{"cidr": "0.0.0.0/0"}]}}}`},
+		{"CreateMachine", fmt.Sprintf(newMachine, "m", `, "shares": [{"name": "files"}]`)},
+	}
+	for _, use := range uses {
+		editor.fails("needs NFS access to Ceph share", use[0], "%s", use[1])
+	}
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION", "HOST_ACCESS_SHARE_MOUNTS"]}}`)
+	for _, use := range uses {
+		editor.ok(use[0], "%s", use[1])
 	}
 }

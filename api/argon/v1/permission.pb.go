@@ -351,7 +351,7 @@ const (
 	HostAccess_HOST_ACCESS_EMULATION HostAccess = 1
 	// Containers with extra Linux capabilities.
 	HostAccess_HOST_ACCESS_CAPABILITIES HostAccess = 2
-	// Apps that mount shares. Their containers run without a user namespace.
+	// Apps that mount shares, whose containers run without a user namespace, and any use of shares in Ceph.
 	HostAccess_HOST_ACCESS_SHARE_MOUNTS HostAccess = 3
 	// Direct kernel boot on Xen, whose tools parse the kernel as root.
 	HostAccess_HOST_ACCESS_XEN_KERNELS HostAccess = 4

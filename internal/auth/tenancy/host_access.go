@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
 // firstUnprivilegedPort is the lowest port that a Linux process can bind without being root.
@@ -53,7 +54,12 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		if slices.ContainsFunc(spec.GetShares(), func(use *argonv1.ShareMount) bool { return use.GetExternal() == "" }) {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "a share in a container"})
 		}
-		return needs
+		return append(needs, cephExportNeeds(r)...)
+	}
+	for _, use := range spec.GetShares() {
+		if sharerecord.InCeph(st.InProjectOf(m), use.GetName()) {
+			needs = append(needs, cephNFSNeed(use.GetName(), ""))
+		}
 	}
 	if page := spec.GetHugePageBytes(); page != 0 {
 		needs = append(needs, Need{
@@ -72,6 +78,26 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	if boot != nil && (hardware.WantsXen(spec.GetModel()) ||
 		!m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
+	}
+	return needs
+}
+
+// cephNFSNeed is the need of NFS access to a share in Ceph. With a forged file handle that names a snapshot, a client can read
+// the attributes and the link target of any inode in the store, although the file server's key is restricted to a path.
+func cephNFSNeed(share, from string) Need {
+	return Need{argonv1.HostAccess_HOST_ACCESS_SHARE_MOUNTS, "NFS access to Ceph share " + share + from}
+}
+
+// cephExportNeeds returns the needs of a share in Ceph: its own, and one for each address range that may mount it.
+func cephExportNeeds(r catalog.Record) []Need {
+	app, _ := r.(*catalogv1.App)
+	if app.GetSubvolume() == nil {
+		return nil
+	}
+	name := app.GetMeta().GetName()
+	needs := []Need{cephNFSNeed(name, "")}
+	for _, allowed := range SpecOf(app).GetContainer().GetExport().GetAllow() {
+		needs = append(needs, cephNFSNeed(name, " from "+allowed.GetCidr()))
 	}
 	return needs
 }
