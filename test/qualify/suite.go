@@ -80,7 +80,7 @@ func platformTests() []test {
 func raceTests() (tests []test, err error) {
 	// The end-to-end tests run the code in other processes. The simulation has its own entry, and so has Xen's
 	// only test, which needs a dom0. The Terraform provider is another module, and its unit tests have no goroutines.
-	files, err := git("grep", "-lE", `^func (Test|Example|Fuzz)`, "--", "*_test.go",
+	files, err := git("grep", "-lE", `^func (Test\w*\(\w+ \*testing\.T\)|Example|Fuzz)`, "--", "*_test.go",
 		":!test/e2e", ":!test/install", ":!terraform", ":!internal/volume/mirror/sim", ":(exclude,glob)internal/hypervisor/xen/*")
 	for file := range strings.FieldsSeq(files) {
 		pkg := path.Dir(file)
