@@ -37,15 +37,15 @@ func TestSandbox(t *testing.T) {
 		t.Fatal(err)
 	}
 	for script, want := range map[string]bool{
-		"cat " + in + " >" + out:                    true,
-		"echo x >" + in:                             false,
-		"chmod u+s " + out:                          false,
-		"cat " + file("key"):                        false,
-		`test "$(id -u)" = 0`:                       false,
-		`test -n "$SECRET"`:                         false,
-		"grep -q 'NoNewPrivs:.1' /proc/self/status": true,
-		"ulimit -d unlimited":                       false,
-		"grep -qx 1000 /proc/self/oom_score_adj":    true,
+		"cat " + in + " >" + out:                                   true,
+		"echo x >" + in:                                            false,
+		"chmod u+s " + out:                                         false,
+		"cat " + file("key"):                                       false,
+		`test "$(id -u)" = 0`:                                      false,
+		`test -n "$SECRET"`:                                        false,
+		"grep -q 'NoNewPrivs:.1' /proc/self/status":                true,
+		"ulimit -d unlimited":                                      false,
+		"grep -qx 1000 /proc/self/oom_score_adj":                   true,
 		`test "$(readlink /proc/self/ns/net)" = '` + network + "'": false,
 	} {
 		if text, err := s.Command(t.Context(), "sh", "-c", script).CombinedOutput(); (err == nil) != want {
