@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/argon-cluster/argon/internal/apply/compose"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
@@ -13,7 +15,6 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/clusters"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
-	"golang.org/x/sync/semaphore"
 )
 
 // MaxMessage is the maximum size of a message in bytes. Streams carry images in chunks of at most 1

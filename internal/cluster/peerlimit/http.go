@@ -112,7 +112,7 @@ func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 		next.ServeHTTP(w, r)
 		return
 	}
-	// A handler costs about as much as a connection. It counts by itself, because a token in another request can exempt
+	// A handler costs about as much as a connection. It is counted separately, because a token in another request can exempt
 	// its connection at any time.
 	o.request = o.pending.pending.Track(o.pending)
 	defer o.request.Authenticated()

@@ -136,7 +136,7 @@ func limitMemory(ctx context.Context, limit uint64, writers *fairShare[Backend],
 	}
 }
 
-// excessBytes returns the amount by which the live heap exceeds limit.
+// excessBytes returns the size of the live heap beyond limit.
 func excessBytes(limit uint64) uint64 {
 	if liveBytes() <= limit {
 		return 0
