@@ -25,9 +25,9 @@ const (
 func (s *server) newAPIServer(handler http.Handler) *http.Server {
 	api := newHTTPServer(rpc.ForTLS(handler, s.identify), s.Log)
 	limits := &peerlimit.HTTP{
-		Limits:     peerlimit.Limits{Connections: maxAPIConnections, Requests: maxAPIRequests, Bytes: maxAPIBytes},
-		MaxMessage: rpc.MaxMessage,
-		Limited:    s.limitedPeer,
+		Limits:   peerlimit.Limits{Connections: maxAPIConnections, Requests: maxAPIRequests, Bytes: maxAPIBytes},
+		BodyCost: rpc.BodyCost,
+		Limited:  s.limitedPeer,
 	}
 	limits.Apply(api)
 	return api

@@ -4,6 +4,8 @@ import (
 	"net"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/argon-cluster/argon/internal/host/cork"
 	"github.com/argon-cluster/argon/internal/host/nonblock"
 )
@@ -19,6 +21,19 @@ func tolerateOutages(conns ...net.Conn) {
 		if tcp := tcpSocket(conn); tcp != nil {
 			_ = tcp.SetKeepAliveConfig(forwardKeepAlive) // fails only if the connection is closed
 		}
+	}
+}
+
+// skipTimeWait frees a connection's source port as soon as the peer has acknowledged its close, and so all of its data. The
+// tunnels to a server share one range of ports with each other, and on the data port with replication. Sockets in TIME_WAIT
+// would use up that range at about 470 connections per second, which any client of any workload can cause.
+func skipTimeWait(conn net.Conn) {
+	tcp := tcpSocket(conn)
+	if tcp == nil {
+		return
+	}
+	if raw, err := tcp.SyscallConn(); err == nil { // These calls fail only if the connection is closed.
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_TCP, unix.TCP_LINGER2, -1) })
 	}
 }
 

@@ -2,8 +2,11 @@ package network
 
 import (
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -44,4 +47,30 @@ func TestForwardedSocketsOutlastAnOutage(t *testing.T) {
 	if tcpSocket(tls.Client(cork.New(conn), nil)) != conn {
 		t.Error("the socket beneath a data port connection was not found")
 	}
+}
+
+func TestClosedTunnelDeliversItsDataAndFreesItsPort(t *testing.T) {
+	const size = 4 << 20
+	w, received := newTestCluster(t), make(chan int64, 1)
+	w.serveTarget(web, func(conn net.Conn) {
+		n, _ := io.Copy(io.Discard, conn) // The count reports the error.
+		received <- n
+	})
+	conn, err := w.a.Dial(t.Context(), "b", web)
+	if err != nil {
+		t.Fatal(err)
+	}
+	socket := fmt.Sprintf(":%04X 0100007F:%04X", conn.LocalAddr().(*net.TCPAddr).Port, conn.RemoteAddr().(*net.TCPAddr).Port)
+	_, _ = conn.Write(make([]byte, size))
+	_ = conn.Close()
+	if n := <-received; n != size {
+		t.Errorf("the guest received %d bytes, want %d", n, size)
+	}
+	const halfOfTimeWait = 30 * time.Second
+	for deadline := time.Now().Add(halfOfTimeWait); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		if table, err := os.ReadFile("/proc/net/tcp"); err == nil && !strings.Contains(string(table), socket) {
+			return
+		}
+	}
+	t.Error("the closed tunnel still has its port")
 }

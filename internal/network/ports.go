@@ -412,6 +412,7 @@ func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net
 	if err != nil {
 		return nil, err
 	}
+	skipTimeWait(conn)
 	if err := openTunnel(ctx, conn, pub.request(client)); err != nil {
 		_ = conn.Close()
 		return nil, err

@@ -18,6 +18,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 // The daemon serves the services socket, so a container's memory limit does not cover the memory
@@ -37,8 +38,8 @@ const (
 	maxHeaderBytes = 16 << 10
 	// receiveWindow is the data that HTTP/2 buffers for each connection.
 	receiveWindow = 128 << 10
-	// maxRejections limits the 429 responses that are being written at once. Further requests are
-	// reset.
+	// maxRejections limits the 429 responses that are being written at once. A further request ends
+	// its connection.
 	maxRejections = 64
 	// grpcFrameHeader is the size in bytes of the header that precedes each gRPC message.
 	grpcFrameHeader = 5
@@ -105,7 +106,7 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		l.reject(w, r, errTooManyRequests)
 		return
 	}
-	defer l.requests.Add(-1)
+	defer h2conn.AfterResponse(r, func() { l.requests.Add(-1) })
 	body := &meteredBody{ReadCloser: r.Body, input: &l.input}
 	defer body.finish()
 	r = r.WithContext(context.WithValue(r.Context(), bodyKey{}, body))
@@ -127,9 +128,9 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // read, so the number of concurrent rejections is also limited.
 func (l *limiter) reject(w http.ResponseWriter, r *http.Request, p httpError) {
 	if !l.rejections.TryAdd(1, maxRejections) {
-		panic(http.ErrAbortHandler) // the documented way to reset a request
+		h2conn.Disconnect(r)
 	}
-	defer l.rejections.Add(-1)
+	defer h2conn.AfterResponse(r, func() { l.rejections.Add(-1) })
 	if isGRPC(r) {
 		code := codes.ResourceExhausted
 		if p.status != http.StatusTooManyRequests {

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 const (
@@ -57,6 +58,7 @@ func (c *Server) Serve(ctx context.Context, ln net.Listener, who Instance) error
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ErrorLog:          log.New(debugLogWriter{c.Log}, "", 0),
 	}
+	ln = h2conn.GateCleartext(server, &limitListener{Listener: ln})
 	var closing sync.WaitGroup
 	closing.Go(func() {
 		<-ctx.Done()
@@ -66,7 +68,7 @@ func (c *Server) Serve(ctx context.Context, ln net.Listener, who Instance) error
 			_ = server.Close()
 		}
 	})
-	err := server.Serve(&limitListener{Listener: ln})
+	err := server.Serve(ln)
 	cancel()
 	closing.Wait()
 	s.close()

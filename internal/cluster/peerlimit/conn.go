@@ -1,16 +1,12 @@
 package peerlimit
 
 import (
-	"encoding/binary"
 	"net"
 	"sync"
 
 	"golang.org/x/net/http2"
-)
 
-const (
-	prefaceBytes     = len(http2.ClientPreface)
-	frameHeaderBytes = 9
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 // conn is a connection that counts the bytes that gRPC buffers for each of its streams. It does so
@@ -25,7 +21,7 @@ type conn struct {
 	limited func() bool
 	// The "in" scanner is used only by the gRPC goroutine that reads the connection. The "out"
 	// scanner is used only by the gRPC goroutine that writes to it.
-	in, out frameScanner
+	in, out h2conn.Scanner
 
 	mu sync.Mutex
 	// counted is set while the connection counts against Limits.Connections.
@@ -47,33 +43,29 @@ func (c *conn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 // Read implements net.Conn. It never reads past the end of an HTTP/2 frame, so the scanner c.in
 // always describes the frame that gRPC is currently handling.
 func (c *conn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p[:min(len(p), c.in.next())])
-	if c.in.advance(p[:n]) {
-		switch c.in.kind() {
+	n, err := c.Conn.Read(p[:min(len(p), c.in.Next())])
+	if c.in.Advance(p[:n]) {
+		switch c.in.Kind() {
 		case http2.FrameData:
-			if !c.hold(c.in.stream(), c.in.remaining) {
+			if !c.hold(c.in.Stream(), c.in.Len()) {
 				return 0, ErrExceeded
 			}
 		case http2.FrameRSTStream:
-			c.end(c.in.stream())
+			c.end(c.in.Stream())
 		}
 	}
 	return n, err
 }
 
 func (c *conn) Write(p []byte) (int, error) {
-	for rest := p; len(rest) > 0; {
-		n := min(len(rest), c.out.next())
-		if c.out.advance(rest[:n]) {
-			switch kind := c.out.kind(); {
-			case kind == http2.FrameData:
-				c.release(c.out.stream(), c.out.remaining)
-			case kind == http2.FrameRSTStream, kind == http2.FrameHeaders && c.out.flags().Has(http2.FlagHeadersEndStream):
-				c.end(c.out.stream())
-			}
+	c.out.Scan(p, func() {
+		switch kind := c.out.Kind(); {
+		case kind == http2.FrameData:
+			c.release(c.out.Stream(), c.out.Len())
+		case kind == http2.FrameRSTStream, kind == http2.FrameHeaders && c.out.Flags().Has(http2.FlagHeadersEndStream):
+			c.end(c.out.Stream())
 		}
-		rest = rest[n:]
-	}
+	})
 	return c.Conn.Write(p)
 }
 
@@ -141,38 +133,3 @@ func (c *conn) end(stream uint32) {
 		c.port.bytes.Release(c.peerID, n)
 	}
 }
-
-// frameScanner finds the frame headers in one direction of an HTTP/2 connection.
-type frameScanner struct {
-	header [frameHeaderBytes]byte
-	// filled is the number of bytes of the current frame header that have been seen so far.
-	filled int
-	// remaining is how much of the current payload has not been seen yet.
-	remaining int
-}
-
-// next returns the number of bytes to the end of the current header or payload.
-func (s *frameScanner) next() int {
-	if s.remaining > 0 {
-		return s.remaining
-	}
-	return frameHeaderBytes - s.filled
-}
-
-// advance consumes p, and reports whether p completes a frame header. The length of p must not
-// exceed s.next().
-func (s *frameScanner) advance(p []byte) bool {
-	if s.remaining > 0 {
-		s.remaining -= len(p)
-		return false
-	}
-	if s.filled += copy(s.header[s.filled:], p); s.filled < frameHeaderBytes {
-		return false
-	}
-	s.filled, s.remaining = 0, int(binary.BigEndian.Uint32(s.header[:])>>8)
-	return true
-}
-
-func (s *frameScanner) kind() http2.FrameType { return http2.FrameType(s.header[3]) }
-func (s *frameScanner) flags() http2.Flags    { return http2.Flags(s.header[4]) }
-func (s *frameScanner) stream() uint32        { return binary.BigEndian.Uint32(s.header[5:]) &^ (1 << 31) }

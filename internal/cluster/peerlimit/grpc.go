@@ -16,6 +16,8 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 const (
@@ -98,7 +100,7 @@ func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	}
 	return &conn{
 		Conn: secure, raw: raw, port: c.port, peerID: id, limited: limited, counted: counted,
-		in: frameScanner{remaining: prefaceBytes}, held: map[uint32]int{},
+		in: h2conn.NewClientScanner(), held: map[uint32]int{},
 	}, info, nil
 }
 
@@ -122,7 +124,7 @@ func (g *GRPC) admit(ctx context.Context, info *tap.Info) (context.Context, erro
 	if g.Priority(info.FullMethodName) {
 		maxRequests, maxBytes = g.Requests+priorityReserve, g.Bytes
 	}
-	r := request{c, c.in.stream()}
+	r := request{c, c.in.Stream()}
 	if !c.open(r.stream, len(info.FullMethodName)+headerBytes(info.Header), maxRequests, maxBytes) {
 		return ctx, errRefused
 	}

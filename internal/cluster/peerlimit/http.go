@@ -7,15 +7,16 @@ import (
 	"net"
 	"net/http"
 	"sync"
+
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 // HTTP enforces limits on each server and each user that calls an HTTPS server. Its exported fields are
 // required.
 type HTTP struct {
 	Limits
-	// MaxMessage is the size in bytes of the largest request message. Handlers read a stream one
-	// message at a time, so a request body counts as at most MaxMessage bytes.
-	MaxMessage int
+	// BodyCost returns the memory that a handler may need once it has read n bytes of a request's body. It must not decrease.
+	BodyCost func(n int) int
 	// Limited returns the ID of the server or the user that has a connection's certificate, and whether the limits apply to it.
 	Limited func(tls.ConnectionState) (peerID string, limited bool)
 
@@ -29,6 +30,10 @@ type origin struct {
 	pending *PendingConn
 	// request counts the request itself as unauthenticated.
 	request *PendingConn
+	// endTurn is set together with request. It lets the next unauthenticated request from the same address start.
+	endTurn func()
+	// peerID is set if the request counts toward the limits of its connection's certificate.
+	peerID string
 }
 
 type originKey struct{}
@@ -48,6 +53,7 @@ func (h *HTTP) Apply(s *http.Server) {
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, originKey{}, origin{port: h, pending: pendingOf(conn)})
 	}
+	h2conn.Gate(s)
 }
 
 // ServeUser serves a request within a user's limits. A handler calls it once a peer without a certificate has presented
@@ -56,6 +62,7 @@ func ServeUser(next http.Handler, w http.ResponseWriter, r *http.Request, userID
 	o := originOf(r)
 	if o.request != nil {
 		o.request.Authenticated()
+		o.endTurn()
 		o.pending.authenticatedAs(userID)
 	}
 	if o.port == nil {
@@ -63,6 +70,16 @@ func ServeUser(next http.Handler, w http.ResponseWriter, r *http.Request, userID
 		return
 	}
 	o.port.serveLimited(next, w, r, userID)
+}
+
+// ServeTunneled serves a call that a handler has unwrapped from its request, with a new body and a new writer. The call counts
+// toward the same certificate's limits as that request.
+func ServeTunneled(next http.Handler, w http.ResponseWriter, call *http.Request) {
+	if o := originOf(call); o.peerID != "" {
+		o.port.serveLimited(next, w, call, o.peerID)
+		return
+	}
+	next.ServeHTTP(w, call)
 }
 
 // pendingOf returns the PendingConn below a TLS connection, or nil.
@@ -104,48 +121,64 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	id, limited := h.Limited(*r.TLS)
 	if limited {
-		h.serveLimited(next, w, r, id)
+		o := originOf(r)
+		o.peerID = id
+		h.serveLimited(next, w, r.WithContext(context.WithValue(r.Context(), originKey{}, o)), id)
 		return
 	}
+	if len(r.TLS.VerifiedChains) > 0 {
+		next.ServeHTTP(w, r)
+		return
+	}
+	servePending(next, w, r)
+}
+
+// servePending serves a request that counts toward no peer's limits. It counts as unauthenticated instead.
+func servePending(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	o := originOf(r)
-	if o.pending == nil || len(r.TLS.VerifiedChains) > 0 {
+	if o.pending == nil {
 		next.ServeHTTP(w, r)
 		return
 	}
 	// A handler costs about as much as a connection. It is counted separately, because a token in another request can exempt
 	// its connection at any time.
 	o.request = o.pending.pending.Track(o.pending)
-	defer o.request.Authenticated()
+	defer h2conn.AfterResponse(r, o.request.Authenticated)
 	o.request.Charge(requestBytes(r))
-	serveAndFlush(next, w, r.WithContext(context.WithValue(r.Context(), originKey{}, o)))
-}
-
-// serveAndFlush returns only when an HTTP/2 client has accepted the response. Otherwise net/http would wait for that after
-// the handler, and keep the request in memory when it no longer counts.
-func serveAndFlush(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	next.ServeHTTP(w, r)
-	if r.ProtoMajor == 2 {
-		_ = http.NewResponseController(w).Flush() // It fails if the client has gone.
+	var err error
+	if o.endTurn, err = o.pending.pending.requests.await(r.Context(), o.pending.address); err != nil {
+		refuse(w, r)
+		return
 	}
+	r = r.WithContext(context.WithValue(r.Context(), originKey{}, o))
+	r.Body = &countedBody{ReadCloser: r.Body, cost: o.port.BodyCost, acquire: func(n int) bool {
+		o.request.Charge(n)
+		return true
+	}}
+	next.ServeHTTP(w, r)
 }
 
 func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Request, id string) {
 	if !h.requests.Acquire(id, 1, h.Requests) {
-		http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
+		servePending(http.HandlerFunc(refuse), w, r)
 		return
 	}
-	defer h.requests.Release(id, 1)
+	defer h2conn.AfterResponse(r, func() { h.requests.Release(id, 1) })
 	size := requestBytes(r)
 	if !h.bytes.Acquire(id, size, h.Bytes) {
-		http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
+		servePending(http.HandlerFunc(refuse), w, r)
 		return
 	}
-	defer h.bytes.Release(id, size)
-	body := &countedBody{ReadCloser: r.Body, port: h, peerID: id}
-	defer body.release()
+	defer h2conn.AfterResponse(r, func() { h.bytes.Release(id, size) })
+	body := &countedBody{ReadCloser: r.Body, cost: h.BodyCost, acquire: func(n int) bool { return h.bytes.Acquire(id, n, h.Bytes) }}
+	defer func() { h.bytes.Release(id, body.end()) }()
 	r = r.WithContext(r.Context()) // a handler must not modify the original
 	r.Body = body
-	serveAndFlush(next, countedWriter{w, h, id}, r)
+	next.ServeHTTP(countedWriter{w, h, id}, r)
+}
+
+func refuse(w http.ResponseWriter, _ *http.Request) {
+	http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
 }
 
 // requestBytes estimates the memory of a request before its body is read.
@@ -154,24 +187,25 @@ func requestBytes(r *http.Request) int {
 	return len(r.RequestURI) + headerBytes(r.Header) + trailerBytes*len(r.Trailer)
 }
 
-// countedBody counts the bytes read from a request body against the caller's limit. They stay
-// counted until the request ends.
+// countedBody counts the cost of a request body before a handler gets its bytes. Handlers cannot do that themselves, because
+// Connect decodes a message, and then waits for the end of the body, before it calls them.
 type countedBody struct {
 	io.ReadCloser
-	port   *HTTP
-	peerID string
+	cost    func(read int) int
+	acquire func(n int) bool
 
-	mu       sync.Mutex // a handler's goroutine may still read when the handler returns
-	held     int
-	released bool
+	mu         sync.Mutex // a handler's goroutine may still read when the handler returns
+	read, held int
+	ended      bool
 }
 
 func (b *countedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if more := min(n, b.port.MaxMessage-b.held); more > 0 && !b.released {
-		if !b.port.bytes.Acquire(b.peerID, more, b.port.Bytes) {
+	b.read += n
+	if more := b.cost(b.read) - b.held; more > 0 && !b.ended {
+		if !b.acquire(more) {
 			return 0, ErrExceeded
 		}
 		b.held += more
@@ -179,11 +213,12 @@ func (b *countedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (b *countedBody) release() {
+// end stops the counting, and returns the total that was acquired.
+func (b *countedBody) end() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.released = true
-	b.port.bytes.Release(b.peerID, b.held)
+	b.ended = true
+	return b.held
 }
 
 // countedWriter counts response data against the caller's byte limit until the caller has read that

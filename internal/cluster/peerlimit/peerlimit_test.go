@@ -169,7 +169,7 @@ func TestHTTPLimits(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}))
-	limits := &HTTP{Limits: testLimits, MaxMessage: 600 << 10, Limited: func(s tls.ConnectionState) (string, bool) {
+	limits := &HTTP{Limits: testLimits, BodyCost: func(n int) int { return min(n, 600<<10) }, Limited: func(s tls.ConnectionState) (string, bool) {
 		return s.ServerName, s.ServerName != "voter"
 	}}
 	limits.Apply(s.Config)
@@ -212,7 +212,7 @@ func TestHTTPLimits(t *testing.T) {
 }
 
 func TestUnfinishedBodiesOfAUserAreLimited(t *testing.T) {
-	const size = 600 << 10
+	const size = 6 << 10
 	read := make(chan error, 3)
 	hold := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, err := io.CopyN(io.Discard, r.Body, size)
@@ -222,7 +222,10 @@ func TestUnfinishedBodiesOfAUserAreLimited(t *testing.T) {
 		}
 	})
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { ServeUser(hold, w, r, r.URL.Path) }))
-	(&HTTP{Limits: testLimits, MaxMessage: size, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+	(&HTTP{
+		Limits: testLimits, BodyCost: func(n int) int { return 100 * n },
+		Limited: func(tls.ConnectionState) (string, bool) { return "", false },
+	}).Apply(s.Config)
 	s.EnableHTTP2 = true
 	s.StartTLS()
 	defer s.Close()

@@ -35,6 +35,7 @@ const (
 type Pending struct {
 	maxBytes int
 	users    Counter
+	requests *pacer
 
 	mu        sync.Mutex
 	bytes     int
@@ -46,7 +47,7 @@ type Pending struct {
 
 // NewPending returns a Pending with capacity for the given number of idle connections.
 func NewPending(connections int) *Pending {
-	return &Pending{maxBytes: connections * ConnectionBytes, byAddress: map[string]int{}}
+	return &Pending{maxBytes: connections * ConnectionBytes, requests: newPacer(), byAddress: map[string]int{}}
 }
 
 // DefaultPending returns a limiter for unauthenticated connections that lets them use at most half

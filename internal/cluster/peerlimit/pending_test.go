@@ -1,6 +1,7 @@
 package peerlimit
 
 import (
+	"bufio"
 	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -12,6 +13,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -145,6 +147,7 @@ func TestStalledHTTPRequestsAreCounted(t *testing.T) {
 		"with many trailers":  {paths: stalled[:3], trailer: trailerNames(600), want: "closed"},
 		"after a token":       {paths: append([]string{"/token"}, stalled...), want: "closed"},
 		"each with a token":   {paths: slices.Repeat([]string{"/token"}, capacity+1), want: "429"},
+		"refused and unread":  {paths: slices.Repeat([]string{"/token"}, 3*capacity), want: "closed"},
 		"with a certificate":  {certs: []tls.Certificate{cert}, paths: stalled, want: "200"},
 		"few without a token": {paths: stalled[:3], want: "200"},
 	} {
@@ -168,6 +171,34 @@ func TestStalledHTTPRequestsAreCounted(t *testing.T) {
 				t.Errorf("the last request ended with %s, want %s", got, tt.want)
 			}
 		})
+	}
+}
+
+func TestHTTP1RequestsCountOnlyUntilTheyEnd(t *testing.T) {
+	const capacity = 8
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	s.Listener = NewPending(capacity).Listener(s.Listener)
+	(&HTTP{Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+	s.StartTLS()
+	defer s.Close()
+	conn, err := tls.Dial("tcp", s.Listener.Addr().String(), &tls.Config{InsecureSkipVerify: true})
+	must(t, err)
+	defer conn.Close()
+	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	responses := bufio.NewReader(conn)
+	get := func(header string) error {
+		_, _ = io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\n"+header+"\r\n") // The read reports a closed connection.
+		response, err := http.ReadResponse(responses, nil)
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	}
+	for range 2 * capacity {
+		must(t, get(""))
+	}
+	if get("Transfer-Encoding: chunked\r\nTrailer: "+trailerNames(1500)+"\r\n\r\n0\r\n") == nil {
+		t.Error("a request that exceeds the capacity was served")
 	}
 }
 
@@ -217,4 +248,25 @@ func clientCertificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
 	pool := x509.NewCertPool()
 	pool.AddCert(leaf)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, pool
+}
+
+func TestAnonymousBodiesCountAtTheirCost(t *testing.T) {
+	const capacity = 8
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.ReadAll(r.Body) }))
+	s.Listener = NewPending(capacity).Listener(s.Listener)
+	(&HTTP{
+		BodyCost: func(n int) int { return n * ConnectionBytes },
+		Limited:  func(tls.ConnectionState) (string, bool) { return "", false },
+	}).Apply(s.Config)
+	s.StartTLS()
+	defer s.Close()
+	for _, size := range []int{1, capacity} {
+		res, err := s.Client().Post(s.URL, "", strings.NewReader(strings.Repeat("x", size)))
+		if err == nil {
+			must(t, res.Body.Close())
+		}
+		if served := err == nil; served != (size < capacity) {
+			t.Errorf("%d bytes: got the error %v", size, err)
+		}
+	}
 }

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -20,11 +22,18 @@ import (
 
 const (
 	dialTimeout = 2 * time.Second
+	// maxDials limits the dials in progress to one workload. A dial outlasts its request, so a client that cancels its requests
+	// could otherwise start any number.
+	maxDials = 16
+	// maxAttemptDials limits the dials of one attempt. The transport redials forever if a gRPC backend always answers GOAWAY.
+	maxAttemptDials = 3
 	// avoidTime is how long a backend is tried last after a failed connection.
 	avoidTime = 5 * time.Second
 	// holdTime is how long a route may be without a working backend before its requests stop waiting.
 	holdTime      = 30 * time.Second
 	retryInterval = 100 * time.Millisecond
+	// retriesPerSecond limits the attempts of all waiting requests on backends that are down. Each can cost a TLS handshake.
+	retriesPerSecond = 200
 	// maxRepeats limits how often a request is sent again, because it may be what makes backends crash.
 	maxRepeats = 2
 	// removalGrace is how long a request may continue after its backend has left the table.
@@ -40,6 +49,7 @@ const (
 var (
 	errNoBackend = errors.New("no healthy instance")
 	errDial      = errors.New("connect to the target")
+	errRedials   = errors.New("it keeps closing new connections")
 )
 
 type dialFunc func(context.Context, Backend) (net.Conn, error)
@@ -51,7 +61,15 @@ type backend struct {
 	removed     context.Context
 	markRemoved context.CancelFunc
 	failedAt    atomic.Pointer[time.Time]
+	// down is set from a failed dial until the next successful one.
+	down atomic.Bool
+	// retries and allRetries limit the attempts of waiting requests while the backend is down. All backends share the latter.
+	retries, allRetries *rate.Limiter
+	dials               dialSlots
 }
+
+// dialSlots has an element for each dial in progress. The backends of one workload share it.
+type dialSlots chan struct{}
 
 // dialer opens the connections to backends.
 type dialer struct {
@@ -59,6 +77,18 @@ type dialer struct {
 	// writers has a slot for each write in progress to a gRPC backend. While such a backend does not read, the transport
 	// keeps a buffer of up to 512 KiB for each call, even after its client has gone.
 	writers *fairShare[Backend]
+	// grpc has a slot for each connection to a gRPC backend, by workload. A hostile backend can make the transport forget a
+	// connection without closing it.
+	grpc *fairShare[string]
+	// retries enforces retriesPerSecond.
+	retries *rate.Limiter
+}
+
+func newDialer(dial dialFunc) dialer {
+	return dialer{
+		dial: dial, writers: newFairShare[Backend](maxRequests), grpc: newFairShare[string](maxGRPCConnections),
+		retries: rate.NewLimiter(retriesPerSecond, retriesPerSecond),
+	}
 }
 
 // watchedConn has a slot in a fairShare during each write. It is closed if it loses the slot.
@@ -74,19 +104,21 @@ func (c watchedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func newBackend(config Backend, d dialer) *backend {
-	b := &backend{}
+func newBackend(config Backend, d dialer, dials dialSlots) *backend {
+	b := &backend{retries: rate.NewLimiter(rate.Every(retryInterval), 1), allRetries: d.retries, dials: dials}
 	b.removed, b.markRemoved = context.WithCancel(context.Background())
 	b.http1 = &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-			defer cancel()
-			conn, err := d.dial(ctx, config)
-			if err != nil {
-				b.failedAt.Store(new(time.Now()))
-				return nil, fmt.Errorf("%w: %w", errDial, err)
+			conn, err := b.dial(ctx, config, d.dial)
+			if err == nil {
+				b.down.Store(false)
+				return conn, nil
 			}
-			return conn, nil
+			if !errors.Is(err, context.Canceled) {
+				b.down.Store(true)
+				b.failedAt.Store(new(time.Now()))
+			}
+			return nil, fmt.Errorf("%w: %w", errDial, err)
 		},
 		MaxIdleConnsPerHost: maxIdleConnections, IdleConnTimeout: backendIdleTimeout,
 		MaxResponseHeaderBytes: maxHeaderBytes, ExpectContinueTimeout: continueTimeout, DisableCompression: true,
@@ -97,12 +129,34 @@ func newBackend(config Backend, d dialer) *backend {
 		if err != nil {
 			return nil, err
 		}
-		return watchedConn{conn, config, d.writers}, nil
+		release := d.grpc.admit(config.Target.MachineID, func() { _ = conn.Close() })
+		return watchedConn{&admittedConn{conn, release}, config, d.writers}, nil
 	}
 	b.http2.Protocols = &http.Protocols{}
 	b.http2.Protocols.SetUnencryptedHTTP2(true)
-	b.http2.HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: receiveWindow, WriteByteTimeout: stallTimeout}
+	b.http2.HTTP2 = &http.HTTP2Config{
+		MaxReceiveBufferPerStream: receiveWindow, MaxReadFrameSize: bufferBytes, WriteByteTimeout: stallTimeout,
+	}
 	return b
+}
+
+// dial opens a connection for the exchange in ctx. It stops waiting for its turn when that exchange ends.
+func (b *backend) dial(ctx context.Context, config Backend, dial dialFunc) (net.Conn, error) {
+	x := exchangeOf(ctx)
+	if x.dials.Add(1) > maxAttemptDials {
+		return nil, errRedials
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	select {
+	case b.dials <- struct{}{}:
+		defer func() { <-b.dials }()
+		return dial(ctx, config)
+	case <-x.done:
+		return nil, context.Canceled
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func (b *backend) remove() {
@@ -115,6 +169,9 @@ func (b *backend) avoided() bool {
 	at := b.failedAt.Load()
 	return at != nil && time.Since(*at) < avoidTime
 }
+
+// mayRetry reports whether a request that has waited may try the backend now.
+func (b *backend) mayRetry() bool { return !b.down.Load() || b.retries.Allow() && b.allRetries.Allow() }
 
 // candidates returns the healthy backends in the order in which a request tries them.
 func (r *route) candidates() []*backend {
@@ -149,10 +206,12 @@ func (r *route) mayWait() bool {
 type balancer struct{ table *atomic.Pointer[table] }
 
 func (l balancer) RoundTrip(req *http.Request) (*http.Response, error) {
-	x, repeats := exchangeOf(req.Context()), 0
-	for r := x.route; r != nil; r = l.table.Load().routes[r.ID] {
-		err := errNoBackend
+	x, repeats, err := exchangeOf(req.Context()), 0, errNoBackend
+	for r, waited := x.route, false; r != nil; r, waited = l.table.Load().routes[r.ID], true {
 		for _, b := range r.candidates() {
+			if waited && !b.mayRetry() {
+				continue // Another request finds out when it is back.
+			}
 			var res *http.Response
 			var sent bool
 			if res, sent, err = b.send(x, req); err == nil {
@@ -187,6 +246,7 @@ func isGRPC(req *http.Request) bool {
 func (b *backend) send(x *exchange, req *http.Request) (res *http.Response, sent bool, err error) {
 	ctx, cancel := context.WithCancel(req.Context())
 	attempt, transport := req.WithContext(ctx), b.http1
+	x.dials.Store(0)
 	body := &attemptBody{ReadCloser: req.Body}
 	if x.stream != nil {
 		// If the backend ends the call first, the transport must interrupt its read. ReverseProxy's wrapper ignores Close.

@@ -13,8 +13,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
+
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 // ChallengePath is the prefix of the paths of HTTP-01 challenges.
@@ -26,7 +29,13 @@ const statusClientLeft = 499
 // maxBufferTime limits how long a part of a response waits for the rest.
 const maxBufferTime = 100 * time.Millisecond
 
-var errCutOff = errors.New("the response was cut off")
+// maxPathBytes limits the time that matching and escaping a path take. It is nginx's limit on a request line.
+const maxPathBytes = 8 << 10
+
+var (
+	errCutOff       = errors.New("the response was cut off")
+	errManyTrailers = errors.New("the response has too many trailers")
+)
 
 // validToken matches the base64url alphabet (RFC 8555, section 8.3).
 var validToken = regexp.MustCompile(`^[A-Za-z0-9_-]{1,256}$`)
@@ -66,10 +75,18 @@ type exchange struct {
 	client netip.Addr
 	conn   net.Conn
 	cancel context.CancelFunc
+	// done is closed when the request has ended.
+	done <-chan struct{}
+	// dials counts the dials of the current attempt.
+	dials atomic.Int32
 	// stream is the body of a gRPC request, and nil for other requests.
 	stream io.ReadCloser
 	// unwatch ends the wait for the removal of the backend that has responded. It may be nil.
 	unwatch func() bool
+	// response is nil until a backend has responded.
+	response *http.Response
+	// upgraded is the backend's connection after a 101 response, which ReverseProxy does not close if it refuses that response.
+	upgraded io.Closer
 
 	// forwarding stays set if ReverseProxy panics to abort the response.
 	forwarding bool
@@ -91,42 +108,51 @@ func (x *exchange) abort() {
 // watch aborts the request unless the timer is stopped within stallTimeout.
 func (x *exchange) watch() *time.Timer { return time.AfterFunc(stallTimeout, x.abort) }
 
+// checkTrailers limits the trailers that the backend has announced or sent so far.
+func (x *exchange) checkTrailers() error {
+	if x.response != nil && len(x.response.Trailer) > h2conn.MaxTrailers {
+		return errManyTrailers
+	}
+	return nil
+}
+
 // serveSecure serves port 443.
 func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 	if r.ProtoMajor == 1 && r.ContentLength != 0 {
 		// The server then discards the rest of the body. The call fails only on a closed connection.
 		defer func() { _ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(headerTimeout)) }()
 	}
-	t := p.table.Load()
-	var route *route
+	t, conn := p.table.Load(), r.Context().Value(connKey{}).(clientConn)
+	x := &exchange{conn: conn, client: t.clientAddress(conn.client)}
+	ctx, cancel := context.WithCancel(context.WithValue(r.Context(), exchangeKey{}, x))
+	defer cancel()
+	x.cancel, x.done = cancel, ctx.Done()
+	defer h2conn.AfterResponse(r, p.requests.admit(clientOf(conn), x.abort))
+	if len(r.URL.Path) > maxPathBytes {
+		w.WriteHeader(http.StatusRequestURITooLong)
+		return
+	}
 	var ambiguous bool
 	if s := t.site(hostOf(r)); s != nil {
-		route, ambiguous = s.match(r.URL.Path)
+		x.route, ambiguous = s.match(r.URL.Path)
 	}
 	switch {
 	case ambiguous || r.Method == http.MethodConnect || !strings.HasPrefix(r.URL.Path, "/"): // An opaque URL has no path.
 		w.WriteHeader(http.StatusBadRequest)
-	case route == nil:
+	case x.route == nil:
 		w.WriteHeader(http.StatusNotFound)
 	default:
-		conn := r.Context().Value(connKey{}).(net.Conn)
-		p.serveRoute(w, r, &exchange{route: route, conn: conn, client: t.clientAddress(peerOf(conn))})
+		p.serveRoute(ctx, w, r, x)
 	}
 }
 
-// serveRoute holds a slot until the client has accepted the whole body. An HTTP/2 client can withhold that forever, so the
-// proxy's own responses have no body.
-func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) {
+func (p *Proxy) serveRoute(ctx context.Context, w http.ResponseWriter, r *http.Request, x *exchange) {
 	defer p.finish(x, r, time.Now())
 	if allowed := x.route.AllowedSources; len(allowed) > 0 && !containsAddress(allowed, x.client) {
 		x.status = http.StatusForbidden
 		w.WriteHeader(x.status)
 		return
 	}
-	ctx, cancel := context.WithCancel(context.WithValue(r.Context(), exchangeKey{}, x))
-	defer cancel()
-	x.cancel = cancel
-	defer p.requests.admit(clientOf(x.conn), x.abort)()
 	forwarded, response := r.WithContext(ctx), watchedResponse{w, x}
 	if isGRPC(r) {
 		x.stream = r.Body // It may be idle for any time.
@@ -136,6 +162,9 @@ func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) 
 	}
 	x.forwarding = true
 	p.forwarder.ServeHTTP(response, forwarded)
+	if x.err == nil && x.checkTrailers() != nil {
+		panic(http.ErrAbortHandler) // The server would send the trailers when this handler returns.
+	}
 	x.forwarding = false
 	if r.ProtoMajor == 2 && x.bytes > 0 {
 		_ = response.FlushError() // The client may have left.
@@ -145,6 +174,9 @@ func (p *Proxy) serveRoute(w http.ResponseWriter, r *http.Request, x *exchange) 
 func (p *Proxy) finish(x *exchange, r *http.Request, began time.Time) {
 	if x.unwatch != nil {
 		x.unwatch()
+	}
+	if x.upgraded != nil {
+		_ = x.upgraded.Close() // It is usually closed already.
 	}
 	e := Entry{
 		Time: began, Client: x.client.String(), Method: r.Method, Host: r.Host, Path: r.URL.EscapedPath(), UserAgent: r.UserAgent(),
@@ -165,8 +197,11 @@ func (p *Proxy) newForwarder() *httputil.ReverseProxy {
 		Rewrite: rewrite, Transport: balancer{&p.table}, BufferPool: &bufferPool{}, FlushInterval: maxBufferTime,
 		ErrorLog: p.quietLog(),
 		ModifyResponse: func(res *http.Response) error {
-			exchangeOf(res.Request.Context()).status = res.StatusCode
-			return nil
+			x := exchangeOf(res.Request.Context())
+			if x.status, x.response = res.StatusCode, res; x.status == http.StatusSwitchingProtocols {
+				x.upgraded = res.Body
+			}
+			return x.checkTrailers()
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			x := exchangeOf(r.Context())
@@ -249,7 +284,13 @@ type watchedResponse struct {
 }
 
 // WriteHeader keeps the server from guessing a content type, which could turn an uploaded file into a page.
+//
+// It drops informational responses, and the server sends its own 100 Continue. ReverseProxy would clear the header of such a
+// response while the HTTP/2 server may still be encoding it, which ends the process.
 func (w watchedResponse) WriteHeader(status int) {
+	if status < http.StatusOK {
+		return
+	}
 	if header := w.Header(); header["Content-Type"] == nil {
 		header["Content-Type"] = nil
 	}

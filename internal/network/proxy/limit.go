@@ -18,6 +18,8 @@ const (
 	// maxConnections applies to each port.
 	maxConnections = 8192
 	maxRequests    = 8192
+	// maxGRPCConnections applies to the connections to backends. A hostile one can cost 250 KiB.
+	maxGRPCConnections = 2048
 	// maxTunnels applies to a relay, and includes idle connections.
 	maxTunnels     = 16384
 	maxHeaderBytes = 64 << 10
@@ -91,15 +93,24 @@ func (f *fairShare[K]) sample() (victim *slot[K]) {
 	return victim
 }
 
-// heaviest returns a slot of a client that has many, and their number. It returns nil if no slot is in use.
-func (f *fairShare[K]) heaviest() (*slot[K], int) {
+// evictable is a fairShare with any kind of client.
+type evictable interface {
+	// heaviest chooses a client that has many slots. It returns their number, which is zero if no slot is in use, and a function
+	// that takes one of them away.
+	heaviest() (held int, evict func())
+}
+
+func (f *fairShare[K]) heaviest() (held int, evict func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.slots) == 0 {
-		return nil, 0
+		return 0, nil
 	}
 	s := f.sample()
-	return s, f.held[s.client]
+	return f.held[s.client], func() {
+		f.release(s)
+		s.evict()
+	}
 }
 
 func (f *fairShare[K]) release(s *slot[K]) {
@@ -121,17 +132,16 @@ func (f *fairShare[K]) remove(s *slot[K]) {
 }
 
 // limitMemory closes connections while the live heap exceeds limit: first those of the backends that a write is waiting for,
-// and then those of the clients with the most connections or requests. It returns when ctx is done.
-func limitMemory(ctx context.Context, limit uint64, writers *fairShare[Backend], clients ...*fairShare[netip.Prefix]) {
+// and then those of the clients or workloads with the most slots in any of the other shares. It returns when ctx is done.
+func limitMemory(ctx context.Context, limit uint64, writers *fairShare[Backend], others ...evictable) {
 	for backoff.Sleep(ctx, memoryInterval) == nil {
-		if excessBytes(limit) == 0 {
-			continue
-		}
-		if evictHeaviest(writers.limit, writers) > 0 {
+		excess := excessBytes(limit)
+		if excess > 0 && evictHeaviest(writers.limit, writers) > 0 {
 			_ = backoff.Sleep(ctx, memoryInterval) // The blocked calls need a moment to end.
+			excess = excessBytes(limit)
 		}
-		if excess := excessBytes(limit); excess > 0 {
-			evictHeaviest(1+int(excess>>20), clients...) // Assume that each eviction frees 1 MiB.
+		if excess > 0 {
+			evictHeaviest(1+int(excess>>21), others...) // Each eviction may free 2 MiB.
 		}
 	}
 }
@@ -154,21 +164,19 @@ func liveBytes() uint64 {
 }
 
 // evictHeaviest takes up to n slots from the clients that have the most in any share, and returns their number.
-func evictHeaviest[K comparable](n int, shares ...*fairShare[K]) int {
+func evictHeaviest(n int, shares ...evictable) int {
 	for evicted := range n {
-		var from *fairShare[K]
-		var victim *slot[K]
+		var evictVictim func()
 		most := 0
 		for _, share := range shares {
-			if s, held := share.heaviest(); held > most {
-				from, victim, most = share, s, held
+			if held, evict := share.heaviest(); held > most {
+				most, evictVictim = held, evict
 			}
 		}
-		if victim == nil {
+		if most == 0 {
 			return evicted
 		}
-		from.release(victim)
-		victim.evict()
+		evictVictim()
 	}
 	return n
 }

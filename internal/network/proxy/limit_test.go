@@ -2,25 +2,32 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"net"
+	"net/http"
 	"net/netip"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/network"
 )
 
 // An unfinished header of 64 KiB with short fields takes 1 MiB, so the number of connections does not limit the memory.
 func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	runtime.GC()
 	limit := liveBytes() + 64<<20
-	quiet, flooded := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
+	quiet, flooded := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
 	quiet.admit(netip.MustParsePrefix("192.0.2.1/32"), func() { t.Error("a modest client was disconnected") })
 	for range 128 {
 		var header atomic.Pointer[[1 << 20]byte]
 		header.Store(new([1 << 20]byte))
-		flooded.admit(netip.MustParsePrefix("192.0.2.2/32"), func() { header.Store(nil) })
+		flooded.admit("workload", func() { header.Store(nil) })
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	var limiting sync.WaitGroup
@@ -39,15 +46,106 @@ func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
 	limit := liveBytes() + 32<<20
 	near, far := net.Pipe()
 	defer far.Close()
-	d := dialer{func(context.Context, Backend) (net.Conn, error) { return near, nil }, newFairShare[Backend](maxRequests)}
+	d := newDialer(func(context.Context, Backend) (net.Conn, error) { return near, nil })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	var limiting sync.WaitGroup
 	defer limiting.Wait()
 	defer cancel()
-	conn := must(newBackend(Backend{}, d).http2.DialContext(ctx, "", ""))
+	conn := must(newBackend(Backend{}, d, make(dialSlots, maxDials)).http2.DialContext(withExchange(ctx), "", ""))
 	defer context.AfterFunc(ctx, func() { _ = far.Close() })()
 	limiting.Go(func() { limitMemory(ctx, limit, d.writers) })
 	if _, err := conn.Write(make([]byte, 256<<20)); err == nil || ctx.Err() != nil {
 		t.Errorf("the write ended with %v, and the test with %v", err, ctx.Err())
 	}
+}
+
+// withExchange returns the context that a transport gives to a dial for a request with the given context.
+func withExchange(request context.Context) context.Context {
+	return context.WithValue(context.WithoutCancel(request), exchangeKey{}, &exchange{done: request.Done()})
+}
+
+func TestCanceledRequestsLeaveFewDials(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBackend(Backend{}, newDialer(func(ctx context.Context, _ Backend) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}), make(dialSlots, maxDials))
+		requests, cancel := context.WithCancel(t.Context())
+		var dials sync.WaitGroup
+		defer dials.Wait()
+		var ended atomic.Int32
+		for range maxDials + 100 {
+			dials.Go(func() {
+				_, _ = b.http1.DialContext(withExchange(requests), "", "")
+				ended.Add(1)
+			})
+		}
+		synctest.Wait()
+		cancel()
+		synctest.Wait()
+		if ended.Load() != 100 || b.avoided() {
+			t.Errorf("%d dials ended, and avoided = %v; want 100 and false", ended.Load(), b.avoided())
+		}
+	})
+}
+
+func TestConnectionsToGRPCBackendsAreLimited(t *testing.T) {
+	d := newDialer(func(context.Context, Backend) (net.Conn, error) {
+		near, _ := net.Pipe()
+		return near, nil
+	})
+	b, ctx := newBackend(Backend{}, d, make(dialSlots, maxDials)), withExchange(t.Context())
+	for range maxAttemptDials {
+		_ = must(b.http2.DialContext(ctx, "", "")).Close()
+	}
+	if _, err := b.http2.DialContext(ctx, "", ""); !errors.Is(err, errRedials) || len(d.grpc.slots) > 0 {
+		t.Errorf("one more dial ended with %v, and %d closed connections count", err, len(d.grpc.slots))
+	}
+	var conns []net.Conn
+	for range maxGRPCConnections + 10 {
+		conns = append(conns, must(b.http2.DialContext(withExchange(t.Context()), "", "")))
+	}
+	open := slices.DeleteFunc(conns, func(c net.Conn) bool { return c.SetDeadline(time.Time{}) != nil })
+	if len(open) != maxGRPCConnections {
+		t.Errorf("%d connections are open, want %d", len(open), maxGRPCConnections)
+	}
+}
+
+func TestWaitingRequestsShareTheirRetries(t *testing.T) {
+	for ports, perSecond := range map[uint16]int{2: 2 * int(time.Second/retryInterval), 100: retriesPerSecond} {
+		testRetries(t, ports, perSecond)
+	}
+}
+
+func testRetries(t *testing.T, ports uint16, perSecond int) {
+	synctest.Test(t, func(t *testing.T) {
+		const requests = 20
+		var dials atomic.Int32
+		d := newDialer(func(context.Context, Backend) (net.Conn, error) {
+			dials.Add(1)
+			return nil, syscall.ECONNREFUSED
+		})
+		config := Route{Hold: true}
+		for port := range ports {
+			config.Backends = append(config.Backends, Backend{Target: network.Target{MachineID: "m", GuestPort: port}, Healthy: true})
+		}
+		var current atomic.Pointer[table]
+		current.Store(&table{routes: map[string]*route{}, backends: map[Backend]*backend{}, dials: map[workload]dialSlots{}})
+		r := current.Load().addRoute(config, &table{}, d)
+		var waiting sync.WaitGroup
+		for range requests {
+			waiting.Go(func() {
+				ctx := context.WithValue(t.Context(), exchangeKey{}, &exchange{route: r})
+				req := must(http.NewRequestWithContext(ctx, http.MethodGet, "http://backend", nil))
+				if _, err := (balancer{&current}).RoundTrip(req); !errors.Is(err, errDial) { //nolint:bodyclose // It fails.
+					t.Errorf("got %v, want %v", err, errDial)
+				}
+			})
+		}
+		waiting.Wait()
+		most := int(ports)*requests + perSecond*int(holdTime/time.Second+1)
+		if int(dials.Load()) > most || r.healthy[0].dials != r.healthy[1].dials {
+			t.Errorf("%d dials, want at most %d through the same slots", dials.Load(), most)
+		}
+	})
 }

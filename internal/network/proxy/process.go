@@ -46,6 +46,9 @@ func (o Options) Args() []string {
 // Main runs a proxy until ctx is done. It must start as root, and drops its privileges before it accepts a connection.
 // options is an Options in JSON form.
 func Main(ctx context.Context, options string, logger *slog.Logger) error {
+	// Package http writes a backend's stray bytes to the standard logger.
+	slog.SetDefault(logger)
+	slog.SetLogLoggerLevel(slog.LevelDebug)
 	var o Options
 	if err := json.Unmarshal([]byte(options), &o); err != nil {
 		return fmt.Errorf("decode the proxy's options: %w", err)

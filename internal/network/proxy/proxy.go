@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/mholt/acmez/v3"
+
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
 
 // shutdownTimeout is how long requests may continue once the proxy stops. Its successor waits that long for the ports.
@@ -41,7 +43,7 @@ type Proxy struct {
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
 	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
-	p.dialer = dialer{dial: p.dialBackend, writers: newFairShare[Backend](maxRequests)}
+	p.dialer = newDialer(p.dialBackend)
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
 		return nil, err
@@ -93,12 +95,13 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	defer stop()
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
 	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
-	if l.HTTP != nil || l.HTTPS != nil {
-		background.Go(func() { limitMemory(ctx, maxLiveBytes, p.dialer.writers, plainConns, secureConns, p.requests) })
-	}
+	handshakes, tunnels := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
+	background.Go(func() {
+		limitMemory(ctx, maxLiveBytes, p.dialer.writers, plainConns, secureConns, p.requests, p.dialer.grpc, handshakes, tunnels)
+	})
 	if l.Relay != nil {
 		defer l.Relay.Close()
-		background.Go(func() { p.serveRelay(lingering, l.Relay) })
+		background.Go(func() { p.serveRelay(lingering, l.Relay, handshakes, tunnels) })
 	}
 	if l.HTTP != nil {
 		plain := p.newServer(lingering, http.HandlerFunc(p.servePlain))
@@ -107,6 +110,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	}
 	if l.HTTPS != nil {
 		secure := p.newServer(lingering, http.HandlerFunc(p.serveSecure))
+		h2conn.Gate(secure)
 		servers.Go(func() { serve(ctx, secure, tls.NewListener(fairListener{l.HTTPS, secureConns}, p.publicTLS())) })
 	}
 	if l.Control != nil {
@@ -117,8 +121,16 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	p.table.Load().retire(&table{})
 }
 
-// connKey selects a request's TCP connection in its context.
+// connKey selects a request's clientConn in its context.
 type connKey struct{}
+
+// clientConn is a TCP connection and the address that counted for it when it was accepted. A workload's requests can
+// outlast the workload, and with it the table's knowledge of its subnet.
+type clientConn struct {
+	net.Conn
+
+	client netip.Addr
+}
 
 func (p *Proxy) newServer(base context.Context, h http.Handler) *http.Server {
 	return &http.Server{
@@ -132,7 +144,7 @@ func (p *Proxy) newServer(base context.Context, h http.Handler) *http.Server {
 			if secure, ok := conn.(*tls.Conn); ok {
 				conn = secure.NetConn() // Closing it never waits for the client.
 			}
-			return context.WithValue(ctx, connKey{}, conn)
+			return context.WithValue(ctx, connKey{}, clientConn{conn, p.table.Load().clientAddress(peerOf(conn))})
 		},
 	}
 }

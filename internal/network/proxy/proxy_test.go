@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,8 +16,10 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"net/url"
+	"os"
 	"path"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -36,6 +39,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/h2conn"
 	"github.com/argon-cluster/argon/internal/network"
 )
 
@@ -228,7 +232,8 @@ func TestPathsAndSources(t *testing.T) {
 		"//admin": "400", "/a/../admin": "400", "/a/%2e%2e/admin": "400", "/admin/..": "400", "/admin;a": "400", "/a/..;/admin": "400",
 		"/admin%00": "400", "/admin%20": "400", "/admin./a": "400", "/%2561dmin": "400", "/adm%C4%B1n": "400", "/a%2541.": "200 site",
 		"/%2561dmin/%25": "400", "/admin%0a": "400", "/admin%20;x": "400", "/x%255c..%255cadmin": "400", "/x/..%20/admin": "400",
-		"/admin%5Ca": "400", "/admin/open/../a": "400", "/x%2fy/../admin": "400", "/x/../admin//../a": "400", "//x/admin": "400",
+		"/" + strings.Repeat("a", maxPathBytes): "414",
+		"/admin%5Ca":                            "400", "/admin/open/../a": "400", "/x%2fy/../admin": "400", "/x/../admin//../a": "400", "//x/admin": "400",
 	} {
 		w.expect(want, "GET", path, nil, "X-Forwarded-For", "192.0.2.1")
 	}
@@ -239,6 +244,58 @@ func TestPathsAndSources(t *testing.T) {
 	w.front.config.WorkloadSubnets, w.front.config.Address = routes[1].AllowedSources, netip.MustParseAddr("198.51.100.1")
 	w.route(routes...)
 	w.expect("403", "GET", "/admin", nil)
+
+	w.client.CloseIdleConnections()
+	w.expect("403", "GET", "/admin", nil)
+	w.front.config.WorkloadSubnets = nil // The workload is gone, but its connection is not.
+	w.route(routes...)
+	w.expect("403", "GET", "/admin", nil)
+}
+
+func TestRefusedUpgradeClosesTheBackendsConnection(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // A collection would close it too.
+	w, ended := newWorld(t), make(chan error)
+	w.route(Route{Backends: []Backend{w.backend(func(response http.ResponseWriter, _ *http.Request) {
+		conn, _, _ := http.NewResponseController(response).Hijack()
+		defer conn.Close()
+		_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
+		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: unasked\r\n\r\n")
+		_, err := io.Copy(io.Discard, conn)
+		ended <- err
+	})}})
+	w.expect("502", "GET", "/", nil)
+	if err := <-ended; errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("the connection was left open")
+	}
+}
+
+func TestTrailersAreLimited(t *testing.T) {
+	w := newWorld(t)
+	w.route(Route{Backends: []Backend{w.backend(func(response http.ResponseWriter, r *http.Request) {
+		names := r.URL.Query()["name"]
+		if r.URL.Query().Has("announce") {
+			response.Header()["Trailer"] = names
+		}
+		_ = http.NewResponseController(response).Flush()
+		for _, name := range names {
+			response.Header().Set(http.TrailerPrefix+name, "x")
+		}
+	})}})
+	query := "?"
+	for i := range h2conn.MaxTrailers {
+		query += fmt.Sprintf("name=T%d&", i)
+	}
+	w.expect("200", "GET", "/"+query, nil)
+	w.expect("200", "GET", "/"+query+"announce", nil)
+	w.expect("502", "GET", "/"+query+"name=Excess&announce", nil)
+	res, err := w.client.Get("https://" + testHost + "/" + query + "name=Excess")
+	if err == nil {
+		defer res.Body.Close()
+		_, err = io.ReadAll(res.Body)
+	}
+	if err == nil {
+		t.Error("a response with too many unannounced trailers was not cut off")
+	}
 }
 
 func TestBalancing(t *testing.T) {
@@ -329,6 +386,20 @@ func TestRefusedUpload(t *testing.T) {
 	fmt.Fprint(conn, "PUT / HTTP/1.1\r\nHost: www.example.com\r\nExpect: 100-continue\r\nContent-Length: 99999999\r\n\r\n")
 	if line := must(bufio.NewReader(conn).ReadString('\n')); !strings.Contains(line, "413") {
 		t.Errorf("got %s, want the backend's refusal", line)
+	}
+}
+
+func TestInformationalResponsesAreDropped(t *testing.T) {
+	w := newWorld(t)
+	w.route(Route{Backends: []Backend{w.backend(func(out http.ResponseWriter, _ *http.Request) {
+		out.WriteHeader(http.StatusEarlyHints)
+		out.WriteHeader(http.StatusAccepted)
+	})}})
+	conn := must(tls.Dial("tcp", w.front.HTTPS.Addr().String(), w.clientTLS()))
+	defer conn.Close()
+	fmt.Fprint(conn, "GET / HTTP/1.1\r\nHost: www.example.com\r\n\r\n")
+	if line := must(bufio.NewReader(conn).ReadString('\n')); !strings.Contains(line, "202") {
+		t.Errorf("got %s, want the final response", line)
 	}
 }
 

@@ -58,11 +58,11 @@ func (t *table) relayTLS(accepts func(id string, server *x509.Certificate) bool)
 	}
 }
 
-// serveRelay serves tunnels until ln is closed and ctx is done.
-func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener) {
+// serveRelay serves tunnels until ln is closed and ctx is done. A tunnel has a slot in handshakes until its peer is known, and
+// then one in workloads.
+func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fairShare[netip.Prefix], workloads *fairShare[string]) {
 	var tunnels sync.WaitGroup
 	defer tunnels.Wait()
-	handshakes, workloads := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
 	for {
 		conn, err := backoff.Accept(ln.Accept)
 		if err != nil {

@@ -32,7 +32,11 @@ type table struct {
 	sites    map[string]*site
 	routes   map[string]*route // by ID
 	backends map[Backend]*backend
+	dials    map[workload]dialSlots
 }
+
+// workload identifies a workload on one server.
+type workload struct{ serverID, machineID string }
 
 type site struct {
 	Site
@@ -62,7 +66,7 @@ type routeState struct {
 func newTable(c Config, old *table, dial dialer) (t *table, err error) {
 	t = &table{
 		Config: c, local: map[network.Target]string{}, sites: map[string]*site{}, routes: map[string]*route{},
-		backends: map[Backend]*backend{},
+		backends: map[Backend]*backend{}, dials: map[workload]dialSlots{},
 	}
 	if t.identity, err = c.Identity.Parse(); err != nil {
 		return nil, fmt.Errorf("load the proxy's certificate: %w", err)
@@ -115,9 +119,11 @@ func (t *table) addRoute(c Route, old *table, dial dialer) *route {
 	for _, config := range c.Backends {
 		key := config
 		key.Healthy = false
+		w := workload{config.ServerID, config.Target.MachineID}
+		t.dials[w] = cmp.Or(t.dials[w], old.dials[w], make(dialSlots, maxDials))
 		b := cmp.Or(t.backends[key], old.backends[key])
 		if b == nil {
-			b = newBackend(key, dial)
+			b = newBackend(key, dial, t.dials[w])
 		}
 		if t.backends[key] = b; config.Healthy {
 			r.healthy = append(r.healthy, b)

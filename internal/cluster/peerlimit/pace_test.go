@@ -1,0 +1,35 @@
+package peerlimit
+
+import (
+	"context"
+	"crypto/tls"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestOnlyUnauthenticatedRequestsArePaced(t *testing.T) {
+	const turns = 5
+	nothing := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	for name, tt := range map[string]struct {
+		handler http.HandlerFunc
+		want    time.Duration
+	}{
+		"without a token": {nothing, (turns - 1) * turnTime},
+		"with a token":    {func(w http.ResponseWriter, r *http.Request) { ServeUser(nothing, w, r, "user") }, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			port := &HTTP{Limits: Limits{Requests: 1, Bytes: 1 << 20}, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}
+			conn := NewPending(8).Track(&fakeConn{address: "192.0.2.1"})
+			ctx, began := context.WithValue(t.Context(), originKey{}, origin{port: port, pending: conn}), time.Now()
+			for range turns * requestsPerTurn {
+				port.serve(tt.handler, httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "https://server/", nil))
+			}
+			if took := time.Since(began); took != tt.want {
+				t.Errorf("%s: the requests took %v, want %v", name, took, tt.want)
+			}
+		})
+	}
+}
