@@ -81,7 +81,7 @@ func Start(now func() layout.Network, all func() []layout.Network) (io.Closer, e
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.serve(&dns.Server{PacketConn: packets, Handler: s, DecorateReader: limitQueries})
+		s.serve(&dns.Server{PacketConn: limitDatagrams(packets), Handler: s})
 		streams, err := only.Listen(context.Background(), "tcp", at)
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
@@ -168,6 +168,8 @@ func answer(in scope, q *dns.Msg) *dns.Msg {
 		reply.Rcode = dns.RcodeNameError
 	case !known && in.isolated():
 		reply.Rcode = dns.RcodeRefused // forwarded queries could be used to tunnel out
+	case !known && (about.Qtype == dns.TypeAXFR || about.Qtype == dns.TypeIXFR):
+		reply.Rcode = dns.RcodeRefused // the resolver may allow this host to transfer zones
 	case !known:
 		return nil
 	}

@@ -56,6 +56,7 @@ func TestAnswer(t *testing.T) {
 		{shop, reverse("2001:db8::1"), dns.TypePTR, ""},
 		{shop, "2.0.0.0.0.d.f.ip6.arpa.", dns.TypePTR, ""},
 		{shop, "example.org.", dns.TypeA, ""},
+		{shop, "example.org.", dns.TypeAXFR, "REFUSED"},
 		{isolated, "web.", dns.TypeA, "10.7.0.2"},
 		{isolated, "example.org.", dns.TypeA, "REFUSED"},
 	} {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/host/filetree"
 )
@@ -23,19 +22,10 @@ const maxQueryBytes = 1024
 
 var errExpensiveQuery = errors.New("DNS query is too large, or has records")
 
-// These constants limit the datagrams that a network's server reads. Package filter cannot do that alone, because it sees
-// one packet where a sender with UDP segmentation offload has sent a hundred.
-const datagramsPerSecond, datagramBurst = 10000, 2000
+// queryLimiter keeps expensive queries from being parsed. It ends a TCP connection that sends one.
+type queryLimiter struct{ dns.Reader }
 
-// queryLimiter keeps expensive queries from being parsed. It drops such a datagram, and ends such a TCP connection.
-type queryLimiter struct {
-	dns.Reader
-	datagrams *rate.Limiter
-}
-
-func limitQueries(r dns.Reader) dns.Reader {
-	return queryLimiter{r, rate.NewLimiter(datagramsPerSecond, datagramBurst)}
-}
+func limitQueries(r dns.Reader) dns.Reader { return queryLimiter{r} }
 
 // ReadTCP implements dns.Reader.
 func (l queryLimiter) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
@@ -44,16 +34,6 @@ func (l queryLimiter) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, err
 		return nil, errExpensiveQuery
 	}
 	return query, err
-}
-
-// ReadUDP implements dns.Reader.
-func (l queryLimiter) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.SessionUDP, error) {
-	time.Sleep(l.datagrams.Reserve().Delay()) // The kernel drops the excess.
-	query, session, err := l.Reader.ReadUDP(conn, timeout)
-	if hasRecords(query) {
-		query = query[:0] // The server ignores a message without a header.
-	}
-	return query, session, err
 }
 
 // hasRecords reports whether a message has any record besides one OPT record after one question (RFC 1035, section 4.1, and
@@ -77,6 +57,7 @@ func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
 	}
 	defer conn.Close()
 	if edns := q.IsEdns0(); edns != nil {
+		edns.SetUDPSize(min(edns.UDPSize(), dns.DefaultMsgSize)) // The buffer is held while the resolver waits.
 		conn.UDPSize = edns.UDPSize()
 	}
 	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {

@@ -44,7 +44,7 @@ func TestLargeQueryIsNotParsed(t *testing.T) {
 
 // The resolver sends a reply with the wrong ID, and then a compressed reply of more than 512 bytes.
 func TestExchangeReturnsReplyUnparsed(t *testing.T) {
-	query := new(dns.Msg).SetQuestion("example.org.", dns.TypeA).SetEdns0(dns.DefaultMsgSize, false)
+	query := new(dns.Msg).SetQuestion("example.org.", dns.TypeA).SetEdns0(dns.MaxMsgSize, false)
 	reply := new(dns.Msg).SetReply(query)
 	reply.Compress = true
 	for i := range byte(50) {
@@ -70,17 +70,18 @@ func TestExchangeReturnsReplyUnparsed(t *testing.T) {
 	if got, err := exchange("udp", resolver.LocalAddr().String(), query); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("got %d bytes and %v, want the resolver's %d bytes", len(got), err, len(want))
 	}
+	if size := query.IsEdns0().UDPSize(); size != dns.DefaultMsgSize {
+		t.Errorf("the query allowed a reply of %d bytes, want %d", size, dns.DefaultMsgSize)
+	}
 }
 
-// fixedReader returns the same message forever.
-type fixedReader struct {
-	dns.Reader
+// fixedSocket receives the same message forever.
+type fixedSocket struct {
+	net.PacketConn
 	message []byte
 }
 
-func (r fixedReader) ReadUDP(*net.UDPConn, time.Duration) ([]byte, *dns.SessionUDP, error) {
-	return r.message, nil, nil
-}
+func (s fixedSocket) ReadFrom(b []byte) (int, net.Addr, error) { return copy(b, s.message), nil, nil }
 
 func TestQueryWithRecordsIsNotParsed(t *testing.T) {
 	query := func() *dns.Msg { return new(dns.Msg).SetQuestion("example.org.", dns.TypeA) }
@@ -92,7 +93,7 @@ func TestQueryWithRecordsIsNotParsed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, _, _ := limitQueries(fixedReader{message: wire}).ReadUDP(nil, 0); (len(got) > 0) != parsed {
+		if n, _, _ := limitDatagrams(fixedSocket{message: wire}).ReadFrom(make([]byte, dns.MinMsgSize)); (n > 0) != parsed {
 			t.Errorf("parsed = %v for %v", !parsed, m)
 		}
 	}
@@ -100,9 +101,9 @@ func TestQueryWithRecordsIsNotParsed(t *testing.T) {
 
 func TestDatagramsAreReadAtALimitedRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, began := limitQueries(fixedReader{}), time.Now()
+		conn, began := limitDatagrams(fixedSocket{}), time.Now()
 		for range datagramBurst + 2*datagramsPerSecond {
-			_, _, _ = r.ReadUDP(nil, 0)
+			_, _, _ = conn.ReadFrom(nil)
 		}
 		if took := time.Since(began); took < time.Second {
 			t.Errorf("the datagrams of two seconds were read in %v", took)

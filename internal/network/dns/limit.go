@@ -1,10 +1,15 @@
 package dns
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -23,7 +28,15 @@ const (
 	// queriesPerStream is the maximum number of queries per TCP connection. It keeps pipelined
 	// queries from bypassing the packet rate limit.
 	queriesPerStream = 16
+	// datagramsPerSecond and datagramBurst limit the datagrams that are read from one socket. Package filter cannot do
+	// that alone, because it sees one packet where a sender with UDP segmentation offload has sent a hundred.
+	datagramsPerSecond, datagramBurst = 10000, 2000
+	// maxWaitingReplies is the maximum number of replies that may be waiting for free space in one socket's send buffer. Replies to
+	// an address that does not answer neighbor discovery fill that buffer for seconds.
+	maxWaitingReplies = 512
 )
+
+var errTooManyReplies = errors.New("too many DNS replies are waiting to be sent")
 
 // slots limits the concurrent use of a resource, such as TCP connections. It enforces both a total
 // limit and a limit per workload. It is safe for concurrent use.
@@ -115,4 +128,35 @@ type stream struct {
 func (s *stream) Close() error {
 	s.release()
 	return s.Conn.Close()
+}
+
+// datagramConn is a UDP socket that limits the rate of queries and the number of waiting replies, and drops queries that are
+// expensive to parse.
+type datagramConn struct {
+	net.PacketConn
+	queries *rate.Limiter
+	replies *semaphore.Weighted
+}
+
+func limitDatagrams(c net.PacketConn) datagramConn {
+	return datagramConn{c, rate.NewLimiter(datagramsPerSecond, datagramBurst), semaphore.NewWeighted(maxWaitingReplies)}
+}
+
+// ReadFrom implements net.PacketConn.
+func (c datagramConn) ReadFrom(query []byte) (int, net.Addr, error) {
+	time.Sleep(c.queries.Reserve().Delay()) // The kernel drops the excess.
+	n, client, err := c.PacketConn.ReadFrom(query)
+	if hasRecords(query[:n]) {
+		n = 0 // The server ignores a message without a header.
+	}
+	return n, client, err
+}
+
+// WriteTo implements net.PacketConn.
+func (c datagramConn) WriteTo(reply []byte, client net.Addr) (int, error) {
+	if !c.replies.TryAcquire(1) {
+		return 0, errTooManyReplies
+	}
+	defer c.replies.Release(1)
+	return c.PacketConn.WriteTo(reply, client)
 }

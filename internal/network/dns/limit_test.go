@@ -1,11 +1,13 @@
 package dns
 
 import (
+	"errors"
 	"io"
 	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
@@ -111,4 +113,40 @@ func TestSlotsLimitTheTotal(t *testing.T) {
 	if !s.acquire("a") || !s.acquire("b") || s.acquire("c") {
 		t.Error("want exactly two of three workloads to get a slot")
 	}
+}
+
+// fullSocket is a socket whose send buffer is full until drained is closed.
+type fullSocket struct {
+	net.PacketConn
+	drained chan struct{}
+}
+
+func (s fullSocket) WriteTo(b []byte, _ net.Addr) (int, error) {
+	<-s.drained
+	return len(b), nil
+}
+
+func TestRepliesDoNotAccumulateBehindAFullSocket(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		drained := make(chan struct{})
+		conn := limitDatagrams(fullSocket{drained: drained})
+		var dropped atomic.Int32
+		var replies sync.WaitGroup
+		for range maxWaitingReplies + 10 {
+			replies.Go(func() {
+				if _, err := conn.WriteTo(nil, nil); errors.Is(err, errTooManyReplies) {
+					dropped.Add(1)
+				}
+			})
+		}
+		synctest.Wait()
+		if got := dropped.Load(); got != 10 {
+			t.Errorf("%d replies were dropped, want 10", got)
+		}
+		close(drained)
+		replies.Wait()
+		if _, err := conn.WriteTo(nil, nil); err != nil {
+			t.Errorf("reply after the socket was drained: %v", err)
+		}
+	})
 }
