@@ -140,7 +140,7 @@ several), or to a remote cluster after "argon login".`,
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewProxyCommand(sess),
 		helper.NewShimCommand(sess), helper.NewSetupCommand(sess), helper.NewFileToolCommand(sess))
 	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess),
-		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess))
+		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess), helper.NewDefinitionCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)
 	root.SetUsageFunc(command.PrintUsage)
 	completion.SetUp(root)

@@ -20,6 +20,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/resource/conversion"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
@@ -280,7 +281,8 @@ func TestUploadsAreConfined(t *testing.T) {
 		{"expansion", web(""), ".env", bomb, "of memory"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			_, err := NewUploads().ConvertCompose(t.Context(), &argonv1.ConvertComposeRequest{Directory: "shop", Files: []*argonv1.ManifestFile{
+			uploads := Uploads{conversion.NewRunner()}
+			_, err := uploads.ConvertCompose(t.Context(), &argonv1.ConvertComposeRequest{Directory: "shop", Files: []*argonv1.ManifestFile{
 				{Name: "compose.yaml", Content: []byte(tt.text)}, {Name: tt.file, Content: []byte(tt.content)},
 			}})
 			if (err == nil) != (tt.wantErr == "") || !strings.Contains(fmt.Sprint(err), tt.wantErr) {

@@ -138,7 +138,7 @@ func (m *Machine) readProxmoxContainer(text string) error {
 	}
 	m.Spec.MemoryBytes, conf["unprivileged"] = 512<<20, cmp.Or(conf["unprivileged"], "0")
 	for _, key := range slices.SortedFunc(maps.Keys(conf), compareNumbered) {
-		if key := strings.TrimSpace(key); !strings.HasPrefix(key, "#") && !slices.Contains(proxmoxNeutral, key) {
+		if !strings.HasPrefix(key, "#") && !slices.Contains(proxmoxNeutral, key) {
 			for value := range strings.SplitSeq(conf[key], "\n") {
 				m.applyProxmoxSetting(key, value)
 			}

@@ -21,8 +21,8 @@ const (
 // A Converter converts a machine definition, as [Convert] does.
 type Converter func(*argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error)
 
-// Convert converts an untrusted machine definition. It does no I/O, so it is safe to run on a
-// server. Every error means that the request is invalid.
+// Convert converts an untrusted machine definition. It does no I/O, but a server must limit its time
+// and memory. Every error means that the request is invalid.
 func Convert(req *argonv1.ConvertMachineDefinitionRequest) (*argonv1.ConvertMachineDefinitionResponse, error) {
 	if len(req.GetDefinition()) > MaxDefinition {
 		return nil, fmt.Errorf("the machine definition is larger than %d bytes", MaxDefinition)

@@ -11,12 +11,16 @@ import (
 
 func TestLongDefinitionsAreNotCopiedRepeatedly(t *testing.T) {
 	const size = 128 << 10
-	var options strings.Builder
+	var options, paddedKeys strings.Builder
 	for i := 0; options.Len() < size; i++ {
 		fmt.Fprintf(&options, "a%d=,", i)
 	}
+	for i := range 2000 {
+		fmt.Fprintf(&paddedKeys, "lxc.:b\n%slxc.\n", strings.NewReplacer("0", " ", "1", "\t").Replace(fmt.Sprintf("%b", i)))
+	}
 	for name, text := range map[string]string{
 		"a repeated key": "lxc.a:" + strings.Repeat("a", size) + strings.Repeat("\nlxc.a:b", size/8),
+		"padded keys":    paddedKeys.String(),
 		"a long device":  "net" + strings.Repeat("0", size) + ": " + options.String(),
 	} {
 		var before, after runtime.MemStats

@@ -120,7 +120,7 @@ func parseProxmox(text string) map[string]string {
 	now, _, _ := strings.Cut(text, "\n[") // the remaining sections describe snapshots
 	for line := range strings.Lines(now) {
 		key, value, _ := strings.Cut(line, ":")
-		if !strings.HasPrefix(key, "lxc.") { // Only such keys can be repeated.
+		if key = strings.TrimSpace(key); !strings.HasPrefix(key, "lxc.") { // Only such keys can be repeated.
 			delete(values, key)
 		}
 		values[key] = append(values[key], strings.TrimSpace(value))

@@ -2,25 +2,28 @@ package machines
 
 import (
 	"context"
-	"strings"
+	"io"
+
+	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/image/vmimport"
-	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/conversion"
 )
+
+// HelperCommand is the argument with which this executable must call [RunHelper].
+const HelperCommand = "definition-helper"
 
 // ConvertMachineDefinition converts another product's machine definition to a spec.
 func (s Service) ConvertMachineDefinition(
 	ctx context.Context, req *argonv1.ConvertMachineDefinitionRequest,
 ) (*argonv1.ConvertMachineDefinitionResponse, error) {
-	if err := s.Converting.Acquire(ctx, 1); err != nil {
-		return nil, err
-	}
-	defer s.Converting.Release(1)
-	res, err := vmimport.Convert(req)
-	if err != nil {
-		// truncate and sanitize the error, because parsers quote their input
-		return nil, resource.Invalidf("%.500s", strings.ToValidUTF8(err.Error(), "?"))
-	}
-	return res, nil
+	res := &argonv1.ConvertMachineDefinitionResponse{}
+	return res, s.Converter.Run(ctx, HelperCommand, "machine definition", req, res)
+}
+
+// RunHelper converts one machine definition with [conversion.Serve], and returns the exit status.
+func RunHelper(_ context.Context, in io.Reader, out io.Writer) int {
+	req := &argonv1.ConvertMachineDefinitionRequest{}
+	return conversion.Serve(in, out, req, func() (proto.Message, error) { return vmimport.Convert(req) })
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -13,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/apiview"
+	"github.com/argon-cluster/argon/internal/resource/conversion"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -24,8 +24,8 @@ type Service struct {
 	Env *resource.Env
 	// Freezer freezes guest file systems. All operations of a server must share it.
 	Freezer *volumes.Freezer
-	// Converting keeps the parsers of untrusted definitions to one core. Only ConvertMachineDefinition needs it.
-	Converting *semaphore.Weighted
+	// Converter parses untrusted definitions. Only ConvertMachineDefinition needs it.
+	Converter conversion.Runner
 }
 
 // checkPlaceable returns an error if no server can currently run the machine.
