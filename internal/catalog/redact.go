@@ -68,16 +68,17 @@ func (st *State) UsesCheckpoint(serverID string, c *catalogv1.Checkpoint) bool {
 }
 
 func hasPrivateFields(s *argonv1.MachineSpec) bool {
-	return s.GetCloudInit() != nil || s.GetBootUrl() != "" || hasPrivateContainer(s)
+	return s.GetCloudInit() != nil || s.GetBootUrl() != "" || hasPrivateCommand(s)
 }
 
 func hasPrivateAppFields(s *argonv1.AppSpec) bool {
 	return hasPrivateFields(s.GetTemplate()) || s.GetBackupHooks() != nil
 }
 
-func hasPrivateContainer(s *argonv1.MachineSpec) bool {
+func hasPrivateCommand(s *argonv1.MachineSpec) bool {
 	c := s.GetContainer()
-	return len(c.GetCommand())+len(c.GetArguments())+len(c.GetEnvironment())+len(c.GetHealth().GetCommand()) > 0
+	return s.GetDirectBoot().GetCommandLine() != "" ||
+		len(c.GetCommand())+len(c.GetArguments())+len(c.GetEnvironment())+len(c.GetHealth().GetCommand()) > 0
 }
 
 // redacted returns a copy of a record without its private fields.
@@ -119,6 +120,9 @@ func redactSpec(s *argonv1.MachineSpec) {
 		return
 	}
 	s.BootUrl = ""
+	if b := s.GetDirectBoot(); b != nil {
+		b.CommandLine = ""
+	}
 	if b := s.GetCloudInit(); b != nil {
 		s.CloudInit = &argonv1.CloudInit{Revision: b.GetRevision()}
 	}
@@ -136,13 +140,13 @@ func redactSpec(s *argonv1.MachineSpec) {
 func redactedForCopy(r Record) Record { return kindOfRecord(r).redacted(r, true) }
 
 func disableMachine(r *catalogv1.Machine) {
-	if hasPrivateContainer(r.GetSpec()) && r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if hasPrivateCommand(r.GetSpec()) && r.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		r.Run.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }
 
 func disableApp(r *catalogv1.App) {
-	if hasPrivateContainer(r.GetSpec().GetTemplate()) && r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
+	if hasPrivateCommand(r.GetSpec().GetTemplate()) && r.GetDesired() == argonv1.DesiredState_DESIRED_STATE_RUNNING {
 		r.Desired = argonv1.DesiredState_DESIRED_STATE_STOPPED
 	}
 }

@@ -21,6 +21,7 @@ func TestPartHidesPrivateFields(t *testing.T) {
 	spec := func() *argonv1.MachineSpec {
 		return &argonv1.MachineSpec{
 			VolumeIds: []string{"v"}, BootUrl: private, CloudInit: &argonv1.CloudInit{PasswordHash: private, ContentId: private},
+			DirectBoot: &argonv1.DirectBoot{CommandLine: private},
 			Container: &argonv1.Container{
 				Environment: []string{private}, Command: []string{private}, Arguments: []string{private},
 				Health: &argonv1.HealthCheck{Command: []string{private}}, Secrets: []*argonv1.SecretRef{{Name: "s"}},

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"log/slog"
@@ -11,9 +12,9 @@ import (
 	"testing"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
+	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
@@ -29,12 +30,11 @@ func TestIntroductionLimitsTheResponse(t *testing.T) {
 	w := newTestCluster(t)
 	voter := w.first()
 	hostile := w.joinConfined(voter)
-	body, err := proto.Marshal(&peerv1.IntroduceResponse{Self: &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}})
-	mustSucceed(t, err)
-	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/proto")
-		_, _ = w.Write(body)
-	}))
+	self := &argonv1.ServerEndpoint{ServerId: hostile.member.ID(), Name: strings.Repeat("x", 2<<20)}
+	api := httptest.NewUnstartedServer(connect.NewUnaryHandlerSimple(peerv1connect.PeerServiceIntroduceProcedure,
+		func(context.Context, *peerv1.IntroduceRequest) (*peerv1.IntroduceResponse, error) {
+			return &peerv1.IntroduceResponse{Self: self}, nil
+		}))
 	api.TLS = hostile.member.ServerTLS(tls.NoClientCert, "http/1.1")
 	api.StartTLS()
 	defer api.Close()

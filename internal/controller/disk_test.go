@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -90,6 +91,7 @@ func TestNewDiskIsFilled(t *testing.T) {
 			usage.Replicas = append(usage.Replicas, &argonv1.ReplicaUsage{VolumeId: v.GetMeta().GetId(), ReplicaId: r.GetId(), UsedBytes: gib})
 			record.DiskUsage(usage, record.DiskOf(r)).FreeBytes -= gib
 		}
+		slices.SortFunc(usage.Replicas, func(a, b *argonv1.ReplicaUsage) int { return strings.Compare(a.GetVolumeId(), b.GetVolumeId()) })
 		f.Usage.Put("a", usage)
 		p := NewPlanner()
 		actions := p.Plan(f.Relink(), catalog.Changes{All: true}, noon, f.watched(noon))

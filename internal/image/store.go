@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -203,17 +202,14 @@ func (s *Store) Send(ctx context.Context, id string, send func(off int64, data [
 	return sendFile(ctx, f, st.Size(), send)
 }
 
-// Chunk is a part of an image in transit between servers.
-type Chunk struct {
-	Offset int64
-	Data   []byte
-}
+// Parts passes the parts of an image to write, as Send does.
+type Parts func(write func(off int64, data []byte) error) error
 
-// Fetch stores an image of the given size. It reads the image's chunks by calling the next function
-// until that returns io.EOF. Ranges that no chunk covers are zero. The image becomes visible only
+// Fetch stores an image of the given size. Ranges that no part from the source covers are zero.
+// The image becomes visible only
 // if its SHA-256 digest matches the hex digest in sum. Fetch calls progress on the calling
 // goroutine, with the phases "receiving" and "checking".
-func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, next func() (Chunk, error), progress func(Progress)) error {
+func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, from Parts, progress func(Progress)) error {
 	path, err := s.path(id)
 	if err != nil {
 		return err
@@ -226,7 +222,7 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 		return err
 	}
 	defer discard(f)
-	if err := s.receive(ctx, f, size, next, func(done int64) { progress(Progress{"receiving", done, size}) }); err != nil {
+	if err := s.receive(ctx, f, size, from, func(done int64) { progress(Progress{"receiving", done, size}) }); err != nil {
 		return fmt.Errorf("fetch image %s: %w", id, s.wrapNoSpace(err))
 	}
 	got, err := sumFile(ctx, f, size, func(done int64) { progress(Progress{"checking", done, size}) })
@@ -243,30 +239,25 @@ func (s *Store) Fetch(ctx context.Context, id string, size int64, sum string, ne
 	return nil
 }
 
-func (s *Store) receive(ctx context.Context, f *os.File, size int64, next func() (Chunk, error), progress func(done int64)) error {
+func (s *Store) receive(ctx context.Context, f *os.File, size int64, from Parts, progress func(done int64)) error {
 	checkSpace := s.newSpaceCheck()
-	for {
-		p, err := next()
-		if errors.Is(err, io.EOF) {
-			return f.Truncate(size)
+	err := from(func(off int64, data []byte) error {
+		if off < 0 || off > size || int64(len(data)) > size-off {
+			return errors.New("received data beyond the end of the image")
 		}
-		if err != nil {
+		if err := checkSpace(len(data)); err != nil {
 			return err
 		}
-		if p.Offset < 0 || p.Offset > size || int64(len(p.Data)) > size-p.Offset {
-			return fmt.Errorf("received data beyond the end of the image")
-		}
-		if err := checkSpace(len(p.Data)); err != nil {
+		if _, err := f.WriteAt(data, off); err != nil {
 			return err
 		}
-		if _, err := f.WriteAt(p.Data, p.Offset); err != nil {
-			return err
-		}
-		progress(p.Offset + int64(len(p.Data)))
-		if err := ctx.Err(); err != nil {
-			return err
-		}
+		progress(off + int64(len(data)))
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
 	}
+	return f.Truncate(size)
 }
 
 func (s *Store) temp() (*os.File, error) {

@@ -376,6 +376,11 @@ func TestDownload(t *testing.T) {
 	}
 }
 
+type chunk struct {
+	offset int64
+	data   []byte
+}
+
 func TestFetch(t *testing.T) {
 	a, b := newStore(t), newStore(t)
 	disk := rawDisk(8 * mib)
@@ -383,10 +388,10 @@ func TestFetch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var pieces []Chunk
+	var pieces []chunk
 	sent := 0
 	if err := a.Send(t.Context(), "A", func(off int64, data []byte) error {
-		pieces = append(pieces, Chunk{off, bytes.Clone(data)})
+		pieces = append(pieces, chunk{off, bytes.Clone(data)})
 		sent += len(data)
 		return nil
 	}); err != nil {
@@ -403,16 +408,16 @@ func TestFetch(t *testing.T) {
 		t.Error("the bytes differ")
 	}
 
-	damaged := []Chunk{{pieces[0].Offset, patch(pieces[0].Data, 100, 99)}}
+	damaged := []chunk{{pieces[0].offset, patch(pieces[0].data, 100, 99)}}
 	for name, c := range map[string]struct {
-		chunks []Chunk
+		chunks []chunk
 		size   int64
 	}{
 		"damaged":        {damaged, 8 * mib},
 		"missing chunk":  {pieces[1:], 8 * mib},
-		"beyond the end": {[]Chunk{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
-		"negative":       {[]Chunk{{-1, []byte{1}}}, 8 * mib},
-		"overflow":       {[]Chunk{{1<<63 - 1, []byte{1}}}, 8 * mib},
+		"beyond the end": {[]chunk{{8*mib - 1, []byte{1, 2}}}, 8 * mib},
+		"negative":       {[]chunk{{-1, []byte{1}}}, 8 * mib},
+		"overflow":       {[]chunk{{1<<63 - 1, []byte{1}}}, 8 * mib},
 		"wrong size":     {pieces, 16 * mib},
 		"zero size":      {pieces, 0},
 	} {
@@ -424,16 +429,16 @@ func TestFetch(t *testing.T) {
 	}
 }
 
-func fetchChunks(t *testing.T, s *Store, pieces []Chunk, size int64, sum string) error {
+func fetchChunks(t *testing.T, s *Store, pieces []chunk, size int64, sum string) error {
 	t.Helper()
 	var last Progress
-	err := s.Fetch(t.Context(), "A", size, sum, func() (Chunk, error) {
-		if len(pieces) == 0 {
-			return Chunk{}, io.EOF
+	err := s.Fetch(t.Context(), "A", size, sum, func(write func(int64, []byte) error) error {
+		for _, p := range pieces {
+			if err := write(p.offset, p.data); err != nil {
+				return err
+			}
 		}
-		p := pieces[0]
-		pieces = pieces[1:]
-		return p, nil
+		return nil
 	}, func(p Progress) { last = p })
 	if want := (Progress{"checking", size, size}); err == nil && last != want {
 		t.Errorf("final progress is %+v, want %+v", last, want)

@@ -6,13 +6,11 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
-
-	"github.com/argon-cluster/argon/internal/apply/compose"
 	"github.com/argon-cluster/argon/internal/auth/authn"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/clusters"
+	"github.com/argon-cluster/argon/internal/resource/conversion"
 	"github.com/argon-cluster/argon/internal/resource/tasks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 )
@@ -39,9 +37,8 @@ type API struct {
 	local Local
 	log   *slog.Logger
 
-	freezer    *volumes.Freezer
-	compose    compose.Uploads
-	converting *semaphore.Weighted
+	freezer   *volumes.Freezer
+	converter conversion.Runner
 	// limiter limits logins, and the audit entries of each caller.
 	limiter authn.Limiter
 	// backups holds the IDs of the confined servers that are receiving a copy of the catalog.
@@ -63,8 +60,8 @@ type API struct {
 // New returns the API of a server.
 func New(local Local, log *slog.Logger) *API {
 	return &API{
-		local: local, log: log, freezer: volumes.NewFreezer(), compose: compose.NewUploads(),
-		converting: semaphore.NewWeighted(1), recorder: tasks.NewRecorder(permissionOfTask),
+		local: local, log: log, freezer: volumes.NewFreezer(), converter: conversion.NewRunner(),
+		recorder: tasks.NewRecorder(permissionOfTask),
 	}
 }
 

@@ -38,12 +38,18 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/history"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/machines"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if slices.Contains(os.Args, machines.HelperCommand) {
+		os.Exit(machines.RunHelper(context.Background(), os.Stdin, os.Stdout))
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // fixture runs the API of server "a" against a real catalog. Each test simulates the agents and
 // controllers itself.

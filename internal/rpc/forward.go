@@ -49,9 +49,12 @@ func handledLocally(r *http.Request) bool {
 		peerv1connect.CatalogServiceFollowCatalogProcedure, peerv1connect.PeerServiceFetchSecretKeyProcedure:
 		return true
 	}
-	c := resource.CallerFrom(r.Context())
-	byServer := c.Kind == resource.Server || c.By != nil
-	return !strings.HasPrefix(r.URL.Path, apiPrefix) || byServer && r.Header.Get(forwarded) != ""
+	return !strings.HasPrefix(r.URL.Path, apiPrefix) || isForwarded(r)
+}
+
+// isForwarded reports whether a server has marked a call as forwarded.
+func isForwarded(r *http.Request) bool {
+	return resource.CallerFrom(r.Context()).Server() != nil && r.Header.Get(forwarded) != ""
 }
 
 // throughVoter forwards the calls that this server cannot handle to a voter.

@@ -70,6 +70,7 @@ func (a *API) installBinary(w http.ResponseWriter, r *http.Request) {
 	defer f.Close()
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(installTimeout))
 	w.Header().Set("Content-Type", "application/octet-stream")
+	r.Header.Del("Range") // It can ask for thousands of parts.
 	http.ServeContent(w, r, "", time.Time{}, f)
 }
 

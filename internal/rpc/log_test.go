@@ -13,6 +13,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/logfile"
+	"github.com/argon-cluster/argon/internal/resource"
 )
 
 func (w *fixture) log(req *argonv1.ReadLogRequest) ([]string, error) {
@@ -43,7 +44,7 @@ func TestReadLog(t *testing.T) {
 	there := *w.env
 	there.ServerID = "B"
 	b := &fixture{t: t, local: &fakeLocal{env: &there}}
-	b.serve(ForSocket(New(b.local, w.env.Log).Handler()))
+	b.serve(asServer(New(b.local, w.env.Log).Handler(), resource.Caller{Kind: resource.Server, ID: "A", Serial: "1"}))
 	w.setPeers(onePeer{"B", b.listener})
 	w.local.writeLog(t, "a0", "a1", "a2")
 	b.local.writeLog(t, "b0", "b1", "b2")

@@ -12,6 +12,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -26,6 +27,10 @@ const (
 	// messageExpansion and documentExpansion are the bytes of memory that one byte of input needs once decoded.
 	messageExpansion, documentExpansion = 16, 256
 )
+
+// BodyCost estimates the memory of a call, before anything is known about it but that n bytes of its body have been read.
+// Handlers read a stream one message at a time.
+func BodyCost(n int) int { return protolimit.Default.Memory(min(n, MaxMessage)) }
 
 // callCost estimates the memory of a call from its first request. Imports also have their own limit; see
 // Env.BeginImport.

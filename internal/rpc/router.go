@@ -10,6 +10,7 @@ import (
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/apply"
+	"github.com/argon-cluster/argon/internal/apply/compose"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/controller/whatif"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -44,7 +45,7 @@ type router struct {
 }
 
 func (r *router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	ctx := resource.WithForwarded(req.Context(), req.Header.Get(forwarded) != "")
+	ctx := resource.WithForwarded(req.Context(), isForwarded(req))
 	r.current().ServeHTTP(w, req.WithContext(ctx))
 }
 
@@ -108,7 +109,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 	mux.Handle(argonv1connect.NewEventServiceHandler(eventHandler{clusters.Events{Env: env}}, with))
 	mux.Handle(argonv1connect.NewImageServiceHandler(imageHandler{images.Service{Env: env}}, with))
 	mux.Handle(argonv1connect.NewMachineServiceHandler(machineHandler{
-		machines.Service{Env: env, Freezer: a.freezer, Converting: a.converting},
+		machines.Service{Env: env, Freezer: a.freezer, Converter: a.converter},
 	}, with))
 	mux.Handle(argonv1connect.NewMetricsServiceHandler(usage.Service{Env: env}, with))
 	mux.Handle(argonv1connect.NewNetworkServiceHandler(networkHandler{networkService{Env: env}, routeService{Env: env}}, with))
@@ -127,7 +128,7 @@ func (a *API) services(env *resource.Env) *http.ServeMux {
 		host,
 	}, with))
 	mux.Handle(argonv1connect.NewApplyServiceHandler(applyHandler{
-		apply.NewService(env, &a.watchers, a.callOnBehalf), a.compose,
+		apply.NewService(env, &a.watchers, a.callOnBehalf), compose.Uploads{Converter: a.converter},
 	}, with))
 	mux.Handle(argonv1connect.NewResourceServiceHandler(resourceHandler{
 		standard.Service{Env: env, Kinds: kinds.All(), Watches: &a.watchers},

@@ -22,7 +22,7 @@ func TestSetNetworksOfRunningMachine(t *testing.T) {
 		_, err := createResource[*argonv1.Network](w, name, overlay(subnet))
 		w.must(err)
 	}
-	res, err := w.create(machineInNetworks("web", "shop", "lab=10.2.0.7", "user"))
+	res, err := w.create(machineInNetworks("web", "shop=10.1.0.7", "lab=10.2.0.7", "user"))
 	w.must(err)
 	was := res.GetResource().GetMachine()
 	_, err = w.store.Machines.Update(t.Context(), was.GetMeta().GetId(), func(m *catalogv1.Machine) error {

@@ -13,8 +13,8 @@ import (
 	"github.com/argon-cluster/argon/internal/resource/machines"
 )
 
-// maxFrame is the maximum size of a message from the browser. A viewer sends only input events.
-const maxFrame = 1 << 20
+// inputBufferBytes is how much input is read from the browser at once. A viewer sends only input events.
+const inputBufferBytes = 4 << 10
 
 // webDisplay serves a machine's display to browsers over a WebSocket with binary messages, as noVNC
 // expects. It requires the same permission as the Display RPC, and rejects cross-origin requests.
@@ -34,13 +34,13 @@ func (a *API) webDisplay(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return // Accept has already written the response.
 	}
-	socket.SetReadLimit(maxFrame)
+	input, buffer := websocket.NetConn(ctx, socket, websocket.MessageBinary), make([]byte, inputBufferBytes)
 	err = machines.Pipe(ctx, screen, nil, func() ([]byte, error) {
-		_, data, err := socket.Read(ctx)
+		n, err := input.Read(buffer)
 		if err != nil {
 			_ = screen.Close() // The viewer has disconnected.
 		}
-		return data, err
+		return buffer[:n], err
 	}, func(data []byte) error {
 		return socket.Write(ctx, websocket.MessageBinary, data)
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -72,7 +73,7 @@ func serveWebSocket(w http.ResponseWriter, r *http.Request, api http.Handler) {
 			call.Header.Set(sessionHeader, half)
 		}
 	}
-	api.ServeHTTP(tunnel, call)
+	peerlimit.ServeTunneled(api, tunnel, call)
 }
 
 // probe returns once the client has gone. The reader cannot notice that while the call does not consume its input.

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
 
 func TestWebSocketCallWithUnreadInputEndsWithItsClient(t *testing.T) {
@@ -64,5 +66,31 @@ func TestDeadlinesEndABlockedWebSocketCall(t *testing.T) {
 	case <-ended:
 	case <-time.After(time.Minute):
 		t.Error("the call is still blocked")
+	}
+}
+
+func TestWebSocketCallCountsTowardItsCertificate(t *testing.T) {
+	const limit = 1 << 20
+	ended := make(chan error, 1)
+	hoard := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, err := io.ReadFull(r.Body, make([]byte, 2*limit))
+		ended <- err
+	})
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveWebSocket(w, r, hoard) }))
+	(&peerlimit.HTTP{
+		Limits: peerlimit.Limits{Connections: 1, Requests: 2, Bytes: limit}, BodyCost: func(n int) int { return n },
+		Limited: func(tls.ConnectionState) (string, bool) { return "user", true },
+	}).Apply(server.Config)
+	server.StartTLS()
+	defer server.Close()
+	at := server.URL + webSocketPrefix + argonv1connect.MachineServiceImportMachineProcedure
+	socket, _, err := websocket.Dial(t.Context(), at, &websocket.DialOptions{HTTPClient: server.Client()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = socket.CloseNow() }()
+	_ = socket.Write(t.Context(), websocket.MessageBinary, make([]byte, 2*limit)) // The call may end first.
+	if err := <-ended; !errors.Is(err, peerlimit.ErrExceeded) {
+		t.Errorf("reading twice the limit ended with %v, want %v", err, peerlimit.ErrExceeded)
 	}
 }

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
@@ -87,21 +85,9 @@ func (c Store) fetchFrom(ctx context.Context, i *catalogv1.Image, s *argonv1.Ser
 	if err != nil {
 		return err
 	}
-	stream, err := images.FetchImage(ctx, &peerv1.FetchImageRequest{Id: i.GetMeta().GetId()})
-	if err != nil {
-		return err
-	}
-	defer stream.Close()
-	next := func() (image.Chunk, error) {
-		if !stream.Receive() {
-			if err := stream.Err(); err != nil {
-				return image.Chunk{}, err
-			}
-			return image.Chunk{}, io.EOF
-		}
-		return image.Chunk{Offset: int64(stream.Msg().GetOffset()), Data: stream.Msg().GetData()}, nil
-	}
-	return c.Images.Fetch(ctx, i.GetMeta().GetId(), int64(i.GetSizeBytes()), i.GetSha256(), next, func(p image.Progress) {
+	id := i.GetMeta().GetId()
+	from := func(write func(int64, []byte) error) error { return peer.ReadImage(ctx, images, id, write) }
+	return c.Images.Fetch(ctx, id, int64(i.GetSizeBytes()), i.GetSha256(), from, func(p image.Progress) {
 		if p.Phase == "checking" {
 			progress(p.Total, p.Done)
 		} else {

@@ -114,7 +114,7 @@ func (s Space) Retire(name string, holdsReplicas bool) error {
 func (s Space) Measure() (*argonv1.Usage, error) {
 	u := &argonv1.Usage{ReserveBytes: host.ReservedBytes, Disks: s.disks.host.Measure(), Shares: s.shares()}
 	list := s.store.List()
-	for _, volumeID := range slices.Sorted(maps.Keys(list)) {
+	for _, volumeID := range slices.Sorted(maps.Keys(list)) { // placement.ReplicaUsage relies on this order.
 		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {
 			used, err := s.store.Used(volumeID, id)
 			if err != nil {

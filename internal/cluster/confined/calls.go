@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	confinedv1 "github.com/argon-cluster/argon/api/argon/confined/v1"
@@ -151,9 +154,14 @@ func (c call) updateRecords(ctx context.Context, req *confinedv1.UpdateRecordsRe
 	if len(changed) == 0 {
 		return &confinedv1.UpdateRecordsResponse{Revision: update[0].GetMeta().GetRevision()}, nil
 	}
+	unpaid := -proto.Size(req)
 	for _, r := range changed {
 		txn.Put(r) // The transaction fails unless etcd still has the revision that was checked.
+		unpaid += proto.Size(r)
 	}
+	// The stored records also have the fields that the caller may not read. Its next write waits for those, because a wait
+	// here would let the checks become outdated.
+	c.budget.ReserveN(time.Now(), min(max(unpaid, 0), writeBurst))
 	revision, err := txn.CommitRevision(ctx)
 	return &confinedv1.UpdateRecordsResponse{Revision: revision}, err
 }
@@ -215,6 +223,9 @@ func (c call) appendEvents(ctx context.Context, req *confinedv1.AppendEventsRequ
 	if err := c.spend(ctx, req, minWrite*len(events)); err != nil {
 		return nil, err
 	}
+	// Otherwise the caller could cancel between the write and the deletion of old events.
+	ctx, cancel := c.Store.WithTimeout(context.WithoutCancel(ctx))
+	defer cancel()
 	return &confinedv1.AppendEventsResponse{}, c.Store.Events.Append(ctx, events...)
 }
 

@@ -22,7 +22,7 @@ const (
 	// maxCapability is the highest value of the Capability enum that a server may report.
 	maxCapability = 64
 	// maxDisks limits the disks in a server's record and in its usage. Placement compares each of one list with the other.
-	maxDisks = 512
+	maxDisks = 128
 	// maxQEMUSupport limits the size of Server.qemu, in bytes.
 	maxQEMUSupport = 2 << 10
 	// maxRunID limits the length of the IDs with which a server reports its stop and start.

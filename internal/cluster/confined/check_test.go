@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"errors"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -156,7 +157,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"another server's address for data", s("me", func(s *server) { s.DataAddress = "192.0.2.2" }), "of server other"},
 		{"another server's WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) }), "of server other"},
 		{"a malformed WireGuard key", s("me", func(s *server) { s.Encryption.PublicKey = wireGuardKey(1) + "\n" }), "invalid WireGuard key"},
-		{"too many disks", s("me", func(s *server) { s.Disks = slices.Repeat(s.Disks, maxDisks+1) }), "report 513 disks"},
+		{"too many disks", s("me", func(s *server) { s.Disks = slices.Repeat(s.Disks, maxDisks+1) }), "report 129 disks"},
 		{"undoing a disk's removal", s("me", func(s *server) { s.Disks[0].Leaving = false }), "removal of disk"},
 		{"an evacuation", s("me", func(s *server) { s.Drain = &argonv1.Drain{Leaving: true, Evacuate: true} }), "drain"},
 		{"a huge server record", s("me", func(s *server) { s.Version = strings.Repeat("x", maxServer) }), "bytes"},
@@ -203,6 +204,7 @@ func TestCheckUpdate(t *testing.T) {
 
 		{"attaching own machine's disk", v("v-me", attach("m-me")), ""},
 		{"attaching for a resync", v("idle", attach("")), ""},
+		{"a generation that would wrap around", v("v-me", func(v *volume) { v.Generation = math.MaxUint64 }), "generation"},
 		{"dropping a replica as the primary", v("v-me", func(v *volume) { v.Replicas[1].State, v.Generation = outOfSync, 1 }), ""},
 		{"creating own replica", v("behind", func(v *volume) { v.Replicas[1].State = outOfSync }), ""},
 		{"attaching a foreign volume", v("foreign", attach("")), "not assigned"},
@@ -220,6 +222,10 @@ func TestCheckUpdate(t *testing.T) {
 		{"removing own volume", v("v-me", func(v *volume) { v.Removing = true }), "removing"},
 		{"unrequested resize", v("v-me", func(v *volume) { v.SizeBytes++ }), "size_bytes"},
 		{"a checkpoint's snapshot", v("v-me", snapshot(0)), ""},
+		{"a snapshot outside the quota", v("v-me", func(v *volume) {
+			snapshot(0)(v)
+			v.Snapshots[len(v.Snapshots)-1].TemporaryFor = &argonv1.DaemonRun{ServerId: "me"}
+		}), "snapshots"},
 		{"a snapshot that is larger than its volume", v("v-me", snapshot(1<<62)), "snapshots"},
 		{"deleting a snapshot", v("v-me", func(v *volume) { v.Snapshots = nil }), "snapshots"},
 		{"unrequested rollback", v("v-me", func(v *volume) { v.RollbackTo = 1 }), "rollback_to"},

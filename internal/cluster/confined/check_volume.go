@@ -115,7 +115,7 @@ func primary(was, is, next *catalogv1.Volume) {
 	} else {
 		next.Attachment.Connected = is.GetAttachment().GetConnected()
 	}
-	next.Generation, next.EqualBefore = max(was.Generation, is.Generation), max(was.EqualBefore, is.EqualBefore)
+	next.Generation, next.EqualBefore = raised(was.Generation, is.Generation), raised(was.EqualBefore, is.EqualBefore)
 	next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.DesiredSizeBytes))
 	if is.GetDesiredSizeBytes() == 0 && next.DesiredSizeBytes <= next.SizeBytes {
 		next.DesiredSizeBytes = 0
@@ -124,8 +124,9 @@ func primary(was, is, next *catalogv1.Volume) {
 		next.RollbackTo = 0
 	}
 	if s := is.GetScrub(); s.GetFinished() > was.GetScrub().GetFinished() {
+		finished := raised(was.GetScrub().GetFinished(), s.Finished)
 		next.Scrub = &argonv1.Scrub{
-			Requested: max(was.GetScrub().GetRequested(), s.Finished), Finished: s.Finished, FinishedAt: s.FinishedAt,
+			Requested: max(was.GetScrub().GetRequested(), finished), Finished: finished, FinishedAt: s.FinishedAt,
 			Regions: s.Regions, Repaired: s.Repaired, Unresolved: s.Unresolved, Lost: s.Lost,
 		}
 	}
@@ -153,6 +154,13 @@ func primary(was, is, next *catalogv1.Volume) {
 		}
 		s.ReplicaIds = to.ReplicaIds
 	}
+}
+
+// raised returns the value that a counter may take if a server asks for is. A counter can jump, for example to a time in
+// nanoseconds, but not so far that it could wrap around.
+func raised(was, is uint64) uint64 {
+	const maxJump, maxStep = 1 << 62, 1 << 16
+	return max(was, min(is, max(maxJump, was+maxStep)))
 }
 
 // restoreProgress lets the primary report on a restore, or finish it. The primary must not choose the
@@ -185,8 +193,8 @@ func (c checker) addSnapshot(was, is, next *catalogv1.Volume) {
 	again := slices.ContainsFunc(was.GetSnapshots(), func(old *argonv1.Snapshot) bool { return old.GetGroup() == s.GetGroup() })
 	wellFormed := s.GetId() == max(was.GetNextSnapshotId(), 1) && s.GetName() == "checkpoint-"+strings.ToLower(s.GetGroup()) &&
 		s.GetState() == argonv1.SnapshotState_SNAPSHOT_STATE_CREATING && checkReport(s, maxText) == nil
-	// The size counts toward the project's quota. Backups decide about the snapshots that name them.
-	harmless := s.GetSizeBytes() == was.GetSizeBytes() && s.GetBackupJobId()+s.GetBackupTargetId() == ""
+	// The size counts toward the project's quota, unless the snapshot is temporary. Backups decide about the snapshots that name them.
+	harmless := s.GetSizeBytes() == was.GetSizeBytes() && s.GetTemporaryFor() == nil && s.GetBackupJobId()+s.GetBackupTargetId() == ""
 	if taking && !again && wellFormed && harmless && was.GetRestore() == nil {
 		next.Snapshots, next.NextSnapshotId = append(next.Snapshots, s), s.GetId()+1
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -124,14 +125,15 @@ func (i *Introducer) introduce(ctx context.Context, hostPort, serverID string) (
 		who, err = pki.IdentityOf(state.PeerCertificates[0])
 		return err
 	}
-	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
+	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true, MaxResponseHeaderBytes: maxIntroduction}
 	defer transport.CloseIdleConnections()
 	// Do not follow redirects. A redirect to an http URL would bypass TLS, and could reach this
 	// server's loopback interface.
 	direct := &http.Client{
 		Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	c := peerv1connect.NewPeerServiceClient(direct, "https://"+hostPort, connect.WithReadMaxBytes(maxIntroduction))
+	c := peerv1connect.NewPeerServiceClient(direct, "https://"+hostPort,
+		connect.WithReadMaxBytes(maxIntroduction), connect.WithGRPC(), protolimit.Default.ClientOption())
 	res, err := c.Introduce(ctx, &peerv1.IntroduceRequest{Self: id.Self().Proto()})
 	if err != nil {
 		return nil, introductionError(hostPort, err)

@@ -43,6 +43,9 @@ const maxPeerResponse = 8 << 20
 // maxPeerElements limits the memory of such a message once it is decoded.
 const maxPeerElements protolimit.Elements = 1 << 18
 
+// maxPeerHeader limits the size in bytes of a response's header, and of its trailer.
+const maxPeerHeader = 256 << 10
+
 // Clients connects to the other servers with this server's certificate. It is safe for concurrent
 // use.
 type Clients struct {
@@ -102,12 +105,13 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 		return p.paths.Dial(ctx, address, alternate)
 	}
 	c := &peerClient{url: at, alternate: alternate, http: httpClient(client.WithCancellation(&http.Transport{
-		DialContext:         dial,
-		TLSClientConfig:     p.config(serverID),
-		TLSHandshakeTimeout: HandshakeTimeout,
-		IdleConnTimeout:     IdleTimeout,
-		Protocols:           &protocols,
-		HTTP2:               &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
+		DialContext:            dial,
+		TLSClientConfig:        p.config(serverID),
+		TLSHandshakeTimeout:    HandshakeTimeout,
+		IdleConnTimeout:        IdleTimeout,
+		Protocols:              &protocols,
+		MaxResponseHeaderBytes: maxPeerHeader,
+		HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
 	}))}
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}
@@ -151,8 +155,9 @@ func Service[C any](
 	return create(httpClient(transport), base.String(), connect.WithInterceptors(interceptors...), limitResponses()), nil
 }
 
+// limitResponses selects gRPC, because Connect's own protocol has errors in JSON, to which the limit on elements does not apply.
 func limitResponses() connect.ClientOption {
-	return connect.WithClientOptions(
+	return connect.WithClientOptions(connect.WithGRPC(),
 		connect.WithReadMaxBytes(maxPeerResponse), maxPeerElements.ClientOption(), connect.WithAcceptCompression("gzip", nil, nil))
 }
 

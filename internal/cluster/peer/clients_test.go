@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 	"go.uber.org/goleak"
+	"google.golang.org/protobuf/types/known/anypb"
 
 	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -49,13 +51,32 @@ func TestPeersLimitResponses(t *testing.T) {
 }
 
 func TestPeersLimitTheElementsOfResponses(t *testing.T) {
-	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/proto")
-		_, _ = w.Write(bytes.Repeat([]byte("\x0a\x00"), int(maxPeerElements)+1)) // Each pair is an empty element of field 1.
+	p := peersOf(t, connect.NewUnaryHandlerSimple("/",
+		func(context.Context, *peerv1.ReadAccessLogRequest) (*peerv1.ReadAccessLogResponse, error) {
+			res := &peerv1.ReadAccessLogResponse{}
+			res.ProtoReflect().SetUnknown(bytes.Repeat([]byte("\x0a\x00"), int(maxPeerElements)+1)) // Each pair is an element of field 1.
+			return res, nil
+		}))
+	peer, _ := p.Peer("s")
+	res, err := peer.ReadAccessLog(t.Context(), &peerv1.ReadAccessLogRequest{})
+	if connect.CodeOf(err) != connect.CodeInvalidArgument {
+		t.Errorf("%d elements were decoded, with the error %v", len(res.GetRequests()), err)
+	}
+}
+
+func TestPeersLimitTheElementsOfErrors(t *testing.T) {
+	p := peersOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		failure := connect.NewError(connect.CodeInternal, errors.New("failed"))
+		detail, _ := connect.NewErrorDetail(&anypb.Any{}) // It fails only if it has to encode the message.
+		for range maxPeerElements + 1 {
+			failure.AddDetail(detail)
+		}
+		_ = connect.NewErrorWriter().Write(w, r, failure) // The client may hang up.
 	}))
 	peer, _ := p.Peer("s")
-	if res, err := peer.ReadAccessLog(t.Context(), &peerv1.ReadAccessLogRequest{}); err == nil {
-		t.Errorf("%d elements were decoded", len(res.GetRequests()))
+	_, err := peer.ReadAccessLog(t.Context(), &peerv1.ReadAccessLogRequest{})
+	if failure, ok := errors.AsType[*connect.Error](err); !ok || len(failure.Details()) > 0 {
+		t.Errorf("got the error %v, want one without details", err)
 	}
 }
 

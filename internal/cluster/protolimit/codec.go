@@ -26,7 +26,8 @@ func (limit Elements) ConnectOption() connect.HandlerOption {
 	)
 }
 
-// ClientOption applies the limit on protobuf elements to all responses that a Connect client receives.
+// ClientOption applies the limit on protobuf elements to all responses that a Connect client receives. It covers
+// errors only if the client uses gRPC.
 func (limit Elements) ClientOption() connect.ClientOption {
 	return connect.WithCodec(binaryCodec{limit})
 }

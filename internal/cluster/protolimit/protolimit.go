@@ -26,6 +26,12 @@ const (
 	commasPerElement = 8
 )
 
+// Memory estimates the bytes of memory that input of the given size needs once it is decoded, if its sender is hostile.
+func (limit Elements) Memory(size int) int {
+	const wireBytes, memoryBytes = 2, 256 // of an empty message
+	return size + min(size/wireBytes, int(limit))*memoryBytes
+}
+
 func (limit Elements) exceeded() error {
 	return fmt.Errorf("message is too complex (limits: %d messages and list elements, %d levels); split it", limit, maxDepth)
 }

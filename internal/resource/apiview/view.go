@@ -160,10 +160,11 @@ func closedPorts(st *catalog.State, m *catalogv1.Machine) []string {
 	var w []string
 	for _, s := range resource.SortedRecords(&st.Servers) {
 		for _, c := range s.GetClosedPorts() {
-			published := slices.ContainsFunc(m.GetSpec().GetPorts(), func(p *argonv1.PublishedPort) bool {
+			isClosed := func(p *argonv1.PublishedPort) bool {
 				return p.GetClusterPort() == c.GetPort() && p.GetUdp() == c.GetUdp()
-			})
-			if published && c.GetMachineId() == m.GetMeta().GetId() && placement.Alive(st, s.GetMeta().GetId()) {
+			}
+			if c.GetMachineId() == m.GetMeta().GetId() && slices.ContainsFunc(m.GetSpec().GetPorts(), isClosed) &&
+				placement.Alive(st, s.GetMeta().GetId()) {
 				w = append(w, fmt.Sprintf("port %s on server %s: %s",
 					record.FormatPort(c.GetPort(), c.GetUdp()), s.GetMeta().GetName(), c.GetReason()))
 			}

@@ -240,7 +240,8 @@ func missingFeatureWarnings(s *argonv1.Server) (w []Warning) {
 	if why := s.GetAccelerationDetail(); why != "" {
 		w = append(w, About("no-kvm", s, record.Hintf("server %s has no KVM: its machines are emulated, slowly: %s", name, why)))
 	}
-	for _, c := range s.GetFirewallConflicts() {
+	const maxConflicts = 16 // A confined server may report any number.
+	for _, c := range s.GetFirewallConflicts()[:min(len(s.GetFirewallConflicts()), maxConflicts)] {
 		w = append(w, About("host-firewall", s, record.Hint(record.DescribeFirewallConflict(s, c))))
 	}
 	if why := s.GetNoOutboundReason(); why != "" && !s.GetWitness() {

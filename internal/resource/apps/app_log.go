@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -45,28 +46,17 @@ func (s Service) ReadAppLog(ctx context.Context, req *argonv1.ReadAppLogRequest,
 		}
 		return followInstances(ctx, s.Env, req, copies, stream.Send)
 	}
-	all := &logMerger{}
-	var reading sync.WaitGroup
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+	var logs []logReader
 	for _, m := range copies {
-		reading.Go(func() {
-			err := panics.Catch(func() error {
-				return readInstanceLog(ctx, s.Env, m, logServerID(m), instanceLogRequest(req, m), all.add)
-			})
+		logs = append(logs, func(ctx context.Context, send func(*argonv1.ReadAppLogResponse) error) error {
+			err := readInstanceLog(ctx, s.Env, m, logServerID(m), instanceLogRequest(req, m), send)
 			if missing := logUnavailableError(""); errors.As(err, &missing) {
-				err = all.add(missing.response(m))
+				return send(missing.response(m))
 			}
-			if err != nil {
-				cancel(err)
-			}
+			return err
 		})
 	}
-	reading.Wait()
-	if err := context.Cause(ctx); err != nil {
-		return err
-	}
-	return all.sendSorted(stream.Send)
+	return mergeLogs(ctx, logs, stream.Send)
 }
 
 // logSources returns the instances whose logs a request selects. They include the instance that made an
@@ -179,6 +169,7 @@ func readInstanceLog(
 	}
 	defer stream.Close()
 	for stream.Receive() {
+		stream.Msg().Instance = one.GetInstance() // A confined server could name another.
 		if err := send(stream.Msg()); err != nil {
 			return err
 		}
@@ -209,27 +200,67 @@ func readLocalInstanceLog(
 	return err
 }
 
-// logMerger collects the log lines of several instances. It is safe for concurrent use.
-type logMerger struct {
-	mu    sync.Mutex
-	lines []*argonv1.ReadAppLogResponse
+// logReader passes the lines of one log to send, which may keep them.
+type logReader func(ctx context.Context, send func(*argonv1.ReadAppLogResponse) error) error
+
+// logHead is the next line of a log, and the source of the lines after it.
+type logHead struct {
+	line *argonv1.ReadAppLogResponse
+	rest <-chan *argonv1.ReadAppLogResponse
 }
 
-func (p *logMerger) add(l *argonv1.ReadAppLogResponse) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.lines = append(p.lines, proto.CloneOf(l))
-	return nil
-}
-
-func (p *logMerger) sendSorted(send func(*argonv1.ReadAppLogResponse) error) error {
-	slices.SortStableFunc(p.lines, func(a, b *argonv1.ReadAppLogResponse) int {
-		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
-	})
-	for _, l := range p.lines {
-		if err := send(l); err != nil {
+// mergeLogs sends the lines of several logs in chronological order. It holds at most two lines of each log, because a
+// confined server can send a log that never ends.
+func mergeLogs(ctx context.Context, logs []logReader, send func(*argonv1.ReadAppLogResponse) error) error {
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var sources []chan *argonv1.ReadAppLogResponse
+	for _, read := range logs {
+		lines := make(chan *argonv1.ReadAppLogResponse)
+		sources = append(sources, lines)
+		reading.Go(func() {
+			defer close(lines)
+			if err := panics.Catch(func() error { return read.pipe(ctx, lines) }); err != nil {
+				cancel(err)
+			}
+		})
+	}
+	var heads []logHead
+	for _, lines := range sources {
+		heads = insertNextLine(heads, lines)
+	}
+	for len(heads) > 0 && ctx.Err() == nil {
+		if err := send(heads[0].line); err != nil {
 			return err
 		}
+		heads = insertNextLine(heads[1:], heads[0].rest)
 	}
-	return nil
+	return context.Cause(ctx)
+}
+
+// pipe reads the log into a channel.
+func (read logReader) pipe(ctx context.Context, lines chan<- *argonv1.ReadAppLogResponse) error {
+	return read(ctx, func(l *argonv1.ReadAppLogResponse) error {
+		select {
+		case lines <- l:
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	})
+}
+
+// insertNextLine waits for a log's next line, and inserts it into heads, which is sorted by time. A line precedes others
+// with the same time, so that the lines of one write stay together.
+func insertNextLine(heads []logHead, lines <-chan *argonv1.ReadAppLogResponse) []logHead {
+	line, ok := <-lines
+	if !ok {
+		return heads
+	}
+	at, _ := slices.BinarySearchFunc(heads, line.GetTime().AsTime(), func(h logHead, t time.Time) int {
+		return h.line.GetTime().AsTime().Compare(t)
+	})
+	return slices.Insert(heads, at, logHead{line, lines})
 }

@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	peerv1 "github.com/argon-cluster/argon/api/argon/peer/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
@@ -55,10 +55,7 @@ func readCopy(ctx context.Context, env *resource.Env, serverID, id string, write
 	if err != nil {
 		return err
 	}
-	responses, err := there.FetchImage(ctx, &peerv1.FetchImageRequest{Id: id})
-	return resource.CopyResponses(responses, err, func(r *peerv1.FetchImageResponse) error {
-		return write(int64(r.GetOffset()), r.GetData())
-	})
+	return peer.ReadImage(ctx, there, id, write)
 }
 
 // zeros is an endless stream of zero bytes.

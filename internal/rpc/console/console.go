@@ -24,15 +24,19 @@ const assetPrefix = "/assets/"
 // file is one embedded file. It is compressed when it is first requested.
 type file struct {
 	name    string
+	plain   func() []byte
 	gzipped func() []byte
 }
 
 func newFile(name string) file {
-	return file{name, sync.OnceValue(func() []byte {
-		var out bytes.Buffer
+	plain := sync.OnceValue(func() []byte {
 		data, _ := dist.ReadFile(name) // None of these calls can fail in memory.
+		return data
+	})
+	return file{name, plain, sync.OnceValue(func() []byte {
+		var out bytes.Buffer
 		w, _ := gzip.NewWriterLevel(&out, gzip.BestCompression)
-		_, _ = w.Write(data)
+		_, _ = w.Write(plain())
 		_ = w.Close()
 		return out.Bytes()
 	})}
@@ -63,15 +67,16 @@ func Handler() http.Handler {
 	})
 }
 
+// serve ignores the Range header, in which an anonymous client could ask for thousands of parts.
 func (f file) serve(w http.ResponseWriter, r *http.Request, cacheControl string) {
 	h := w.Header()
 	h.Set("Cache-Control", cacheControl)
 	h.Set("Content-Type", cmp.Or(mime.TypeByExtension(path.Ext(f.name)), "application/octet-stream"))
 	h.Set("Vary", "Accept-Encoding")
-	if !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-		http.ServeFileFS(w, r, dist, f.name)
-		return
+	content := f.plain
+	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		h.Set("Content-Encoding", "gzip")
+		content = f.gzipped
 	}
-	h.Set("Content-Encoding", "gzip")
-	_, _ = w.Write(f.gzipped()) // This fails only if the browser has disconnected.
+	_, _ = w.Write(content()) // This fails only if the browser has disconnected.
 }

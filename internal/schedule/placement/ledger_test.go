@@ -111,3 +111,14 @@ func TestCrowding(t *testing.T) {
 		}
 	})
 }
+
+// A migration starts the recorded guest, whatever the spec says.
+func TestNeedCoversTheRecordedGuest(t *testing.T) {
+	need := NeedOf(&catalogv1.Machine{
+		Spec:       &argonv1.MachineSpec{MemoryBytes: 1 << 30},
+		Assignment: &catalogv1.Assignment{ServerId: "a", ActiveHardware: &argonv1.Hardware{MemoryBytes: 8 << 30}},
+	})
+	if need.MemoryBytes != 8<<30 {
+		t.Errorf("got %d bytes", need.MemoryBytes)
+	}
+}

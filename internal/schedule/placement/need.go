@@ -48,9 +48,9 @@ func NeedOf(m *catalogv1.Machine) Need {
 		EmulatedBytes: overhead(hypervisor.TCG),
 	}
 	n.Platform = hardware.PlatformOf(s)
-	if h := m.GetAssignment().GetActiveHardware(); h.GetMaxMemoryBytes() > 0 && m.GetAssignment().GetServerId() != "" {
+	if a := m.GetAssignment(); a.GetServerId() != "" {
 		// After a shrink, keep the larger size reserved until the guest has released the memory.
-		n.MemoryBytes = max(n.MemoryBytes, h.GetMemoryBytes())
+		n.MemoryBytes = max(n.MemoryBytes, a.GetActiveHardware().GetMemoryBytes())
 	}
 	if record.FaultTolerant(s) {
 		n.MemoryBytes += hardware.StreamBytes

@@ -494,11 +494,26 @@ func TestPlaceReplicas(t *testing.T) {
 				f.server("b", "").Used = &argonv1.Resources{DiskBytes: 80 * gib}
 				v := f.volume("v", 60*gib, "b", "a")
 				v.Epoch, v.Replicas[1].State = 3, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+				v.Snapshots = []*argonv1.Snapshot{{Id: 1, SizeBytes: 60 * gib}}
 				f.Usage.Put("b", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "v", ReplicaId: 1, UsedBytes: 50 * gib, SnapshotBytes: 10 * gib}}})
 				f.Usage.Put("a", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{{VolumeId: "v", ReplicaId: 2, UsedBytes: 10 * gib}}})
 				return Replicas{Count: 1, NeedBytes: 56 * gib}
 			},
 			err: "no server has 56 GiB of disk free; the most is 55 GiB on server a",
+		},
+		{
+			name: "a report counts for no more than the sizes of the volume and its snapshots",
+			cluster: func(f fixture) Replicas {
+				f.server("a", "")
+				f.server("b", "").Used = &argonv1.Resources{DiskBytes: 80 * gib}
+				v := f.volume("v", 10*gib, "b", "a")
+				v.Epoch, v.Replicas[1].State = 3, argonv1.ReplicaState_REPLICA_STATE_OUT_OF_SYNC
+				v.Snapshots = []*argonv1.Snapshot{{Id: 1, SizeBytes: 5 * gib}}
+				lie := &argonv1.ReplicaUsage{VolumeId: "v", ReplicaId: 1, UsedBytes: 1 << 56, SnapshotBytes: 1 << 55}
+				f.Usage.Put("b", &argonv1.Usage{Replicas: []*argonv1.ReplicaUsage{lie}})
+				return Replicas{Count: 1, NeedBytes: 81 * gib}
+			},
+			err: "no server has 81 GiB of disk free; the most is 80 GiB on server a",
 		},
 		{
 			name: "a clone only where its parent has the snapshot",

@@ -1,6 +1,10 @@
 package placement
 
 import (
+	"cmp"
+	"slices"
+	"strings"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -40,17 +44,24 @@ func CopyBytes(st *catalog.State, v *catalogv1.Volume) uint64 {
 	} else if b != nil {
 		most += st.Images.Get(b.GetImageId()).GetSizeBytes()
 	}
-	return min(most, v.GetSizeBytes()) + snapshots
+	var snapshotSizes uint64 // A confined server may report any usage.
+	for _, s := range v.GetSnapshots() {
+		snapshotSizes += s.GetSizeBytes()
+	}
+	return min(most, v.GetSizeBytes()) + min(snapshots, snapshotSizes)
 }
 
 // ReplicaUsage returns a replica's measured usage, or nil if it has not been measured.
 func ReplicaUsage(st *catalog.State, v *catalogv1.Volume, r *argonv1.Replica) *argonv1.ReplicaUsage {
-	for _, u := range st.Usage.Get(r.GetServerId()).GetReplicas() {
-		if u.GetVolumeId() == v.GetMeta().GetId() && u.GetReplicaId() == r.GetId() {
-			return u
-		}
+	list := st.Usage.Get(r.GetServerId()).GetReplicas()
+	// A server sorts its report. An unsorted report can hide only that server's entries.
+	i, found := slices.BinarySearchFunc(list, r.GetId(), func(u *argonv1.ReplicaUsage, id uint32) int {
+		return cmp.Or(strings.Compare(u.GetVolumeId(), v.GetMeta().GetId()), cmp.Compare(u.GetReplicaId(), id))
+	})
+	if !found {
+		return nil
 	}
-	return nil
+	return list[i]
 }
 
 // incomingBytes returns the bytes that running and pending copies will add to a server's disk.

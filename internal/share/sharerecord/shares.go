@@ -155,7 +155,7 @@ func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
 			list = append(list, a.Unmap())
 		}
 	}
-	return list
+	return slices.DeleteFunc(list, netip.Addr.IsUnspecified) // A server may report it, and Ganesha takes it for every client.
 }
 
 // Users returns the sorted names of the workloads and servers that have access to a share, such as

@@ -61,6 +61,14 @@ func TestExportDeniesServers(t *testing.T) {
 	}
 }
 
+func TestExportNeverDeniesTheUnspecifiedAddress(t *testing.T) {
+	st := testState(t)
+	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", DataAddress: "::", HostAddresses: []string{"0.0.0.0/8"}})
+	if list := natAddresses(st, ""); slices.ContainsFunc(list, netip.Addr.IsUnspecified) {
+		t.Errorf("got %v", list)
+	}
+}
+
 func TestMounts(t *testing.T) {
 	st := testState(t)
 	if got, err := Mounts(st, st.Machines.Get("dev")); err != nil || fmt.Sprint(got) != "[{home 10.0.0.2 /a true false <nil> <nil>}]" {

@@ -99,6 +99,19 @@ func TestGrowthOnFullDisk(t *testing.T) {
 	}
 }
 
+// An earlier primary, which may be hostile, has chosen the offset at which a resync resumes.
+func TestResyncResumesAtAListBoundary(t *testing.T) {
+	v := testVolume(inSyncState, behindState)
+	v.Replicas[1].EqualBefore, v.Replicas[1].CopiedTo, v.Replicas[1].CopiedBase = 2, 512, 3
+	c := servingCore(t, v)
+	info := wire.Info{Incarnation: 1, Health: wire.Failed}
+	begun, _ := sent(c.PeerUp(0, 2, 1, info), wire.BeginSync)
+	listed, _ := sent(c.Reply(0, 2, 1, begun.ID, info, nil), wire.Changed)
+	if listed.Len != c.cfg.Size {
+		t.Errorf("the first list covers %d bytes, want %d", listed.Len, c.cfg.Size)
+	}
+}
+
 // A resync does not start until the previous attempt's outcome is in the volume's record. Otherwise
 // the resync could use an outdated base generation, which is the generation from which changes are
 // copied. An outdated value matters if the resync erases the replica. The next primary detects the

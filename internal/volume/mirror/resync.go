@@ -106,7 +106,7 @@ func (c *Core) beginResync(p *peer) {
 	r := c.replicaRecord(p.id)
 	cp := &resyncState{
 		have: map[uint32]bool{},
-		base: r.GetEqualBefore(), resumeTo: int64(r.GetCopiedTo()), resumeBase: r.GetCopiedBase(),
+		base: r.GetEqualBefore(), resumeTo: c.listBoundary(int64(r.GetCopiedTo())), resumeBase: r.GetCopiedBase(),
 	}
 	for _, s := range c.readySnapshots() {
 		if !slices.Contains(s.GetReplicaIds(), p.id) {
@@ -430,12 +430,15 @@ func (c *Core) resyncProgress(p *peer, generation uint64) (f fact, ok bool) {
 	for to < cp.listedTo && !hasBit(cp.todo, to/c.cfg.Grain) {
 		to += c.cfg.Grain
 	}
-	to -= to % (8 * c.cfg.Grain) // change lists have one bit per grain and must start on a byte boundary
+	to = c.listBoundary(to)
 	if cp.view != nil {
 		generation = cp.view.GetGeneration()
 	}
 	return fact{copied: p.id, to: uint64(to), base: generation}, to > 0
 }
+
+// listBoundary rounds an offset down to one at which a change list can start. Such a list has one bit per grain, in whole bytes.
+func (c *Core) listBoundary(off int64) int64 { return off - off%(8*c.cfg.Grain) }
 
 // tryJoin ends a resync so that the replica can join the in-sync set. It first waits for all
 // requests that were sent before the copy finished, because the resync's final flush must cover
