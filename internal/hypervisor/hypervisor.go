@@ -73,6 +73,8 @@ type Spec struct {
 	Model Model
 	// Networks lists the network interfaces. If it is empty, the guest gets one default interface.
 	Networks []Network
+	// NoDefaultNetwork leaves out the default interface.
+	NoDefaultNetwork bool
 	// MigrationConnections is the number of connections over which Receiver.Receive expects the guest. Zero means 1.
 	MigrationConnections int
 	// Ports are forwarded to the first interface.

@@ -14,6 +14,8 @@ import (
 
 // plug connects the machine's NICs and adds them to the guest spec.
 func (l *launcher) plug(spec *hypervisor.Spec, m *catalogv1.Machine, h *argonv1.Hardware, kind hypervisor.NetworkKind) error {
+	// A guest can eject all of its NICs. The default interface would then bypass the machine's networks and firewall.
+	spec.NoDefaultNetwork = len(m.GetSpec().GetNetworks()) > 0
 	for _, d := range h.GetNetworks() {
 		n, err := l.connect(m, d, kind)
 		if err != nil {

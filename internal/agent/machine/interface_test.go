@@ -10,6 +10,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -52,5 +53,19 @@ func TestPlug(t *testing.T) {
 		if err := f.Close(); !errors.Is(err, os.ErrClosed) {
 			t.Errorf("device was not closed: %v", err)
 		}
+	}
+}
+
+// The successor of a guest that has ejected its only NIC must not get user-mode networking instead.
+func TestPlugAfterEjection(t *testing.T) {
+	m := record.AsStarted(&catalogv1.Machine{
+		Spec:       &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a", NetworkId: "shop"}}},
+		Run:        &catalogv1.MachineRun{},
+		Assignment: &catalogv1.Assignment{ActiveHardware: &argonv1.Hardware{Disks: []*argonv1.Device{{Id: "v"}}}},
+	})
+	var spec hypervisor.Spec
+	err := new(launcher).plug(&spec, m, record.EffectiveHardware(m), hypervisor.Tap)
+	if err != nil || len(spec.Networks) != 0 || !spec.NoDefaultNetwork {
+		t.Errorf("got the networks %v, NoDefaultNetwork %v and error %v", spec.Networks, spec.NoDefaultNetwork, err)
 	}
 }

@@ -409,6 +409,9 @@ func (rc *Reconciler) accelerationFor(m *catalogv1.Machine) (hypervisor.Accelera
 	case record.IsContainer(m):
 		return hypervisor.Host, nil
 	case platform.OnlyXen || platform.UsesXen(server):
+		if workload.Demand(st, m).NoXen { // A restart in place has not passed through placement.
+			return "", errors.New("a cluster admin has not allowed direct kernel boot on Xen for the project")
+		}
 		return hypervisor.Xen, nil
 	case !platform.Native(server):
 		return hypervisor.TCG, nil

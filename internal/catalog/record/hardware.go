@@ -129,6 +129,9 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 		}
 		m.Spec.Networks = append(m.Spec.Networks, wanted[i])
 	}
+	if len(h.GetNetworks()) == 0 { // An empty list in a spec would stand for one NIC with user-mode networking.
+		m.Spec.Networks = wanted
+	}
 	switch {
 	case !h.GetSeed():
 		m.Spec.CloudInit = nil

@@ -256,7 +256,7 @@ func seedNode(s hypervisor.Spec) string {
 // noOutbound is set.
 func networkArgs(s hypervisor.Spec, noOutbound bool) []string {
 	b, networks := boardOf(s), s.Networks
-	if len(networks) == 0 {
+	if len(networks) == 0 && !s.NoDefaultNetwork {
 		networks = []hypervisor.Network{{}}
 	}
 	var args []string

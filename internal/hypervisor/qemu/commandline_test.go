@@ -91,3 +91,12 @@ func TestMachineTypeCannotSetOptions(t *testing.T) {
 		}
 	}
 }
+
+func TestNoDefaultNetwork(t *testing.T) {
+	for _, none := range []bool{false, true} {
+		args, err := commandLine(hypervisor.Spec{NoDefaultNetwork: none}, false)
+		if err != nil || slices.Contains(args, "-netdev") == none {
+			t.Errorf("NoDefaultNetwork %v: got %q, error %v", none, args, err)
+		}
+	}
+}
