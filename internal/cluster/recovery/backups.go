@@ -59,13 +59,12 @@ const (
 	// product is larger. A large cluster needs a longer interval, because its server records change
 	// constantly and each backup is hundreds of MiB.
 	backupDelayPerServer = 100 * time.Millisecond
-	// These constants define the retention policy for catalog backups. The newest keptHourly
-	// backups are kept. One backup per day is also kept, for the last keptDaily days on which a
-	// backup was taken: the newest of that day. The total size is limited to keptBytes, but at
-	// least two backups are kept.
-	keptHourly, keptDaily = 24, 7
-	keptBytes             = 256 << 20
-	copyTimeout           = 2 * time.Minute
+	// These constants define the retention policy for catalog backups. The newest keptRecent
+	// backups are kept. So is the newest of each of the last keptHourly hours and keptDaily days in
+	// which a backup was taken. The total size is limited to keptBytes, but at least two backups are kept.
+	keptRecent, keptHourly, keptDaily = 4, 24, 7
+	keptBytes                         = 256 << 20
+	copyTimeout                       = 2 * time.Minute
 	// partialBackupsPerHour is the total number of backups per hour, summed over all servers that
 	// have only a partial view of the catalog. The rate is limited because each backup covers the
 	// whole catalog, and there may be thousands of such servers.
@@ -263,12 +262,11 @@ func ListBackups(d identity.Dir) ([]storedBackup, error) {
 func selectForPruning(all []storedBackup) []storedBackup {
 	var drop []storedBackup
 	var bytes int64
-	days := map[string]bool{}
+	hours, days := map[int64]bool{}, map[int64]bool{}
 	for i, c := range all {
-		day := c.head.Taken.UTC().Format(time.DateOnly)
-		first := !days[day]
-		days[day] = true
-		keep := i < keptHourly || first && len(days) <= keptDaily
+		hour, day := c.head.Taken.Truncate(time.Hour).Unix(), c.head.Taken.Truncate(24*time.Hour).Unix()
+		keep := i < keptRecent || !hours[hour] && len(hours) < keptHourly || !days[day] && len(days) < keptDaily
+		hours[hour], days[day] = true, true
 		if keep && (i < 2 || bytes+c.size <= keptBytes) {
 			bytes += c.size
 			continue

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -15,6 +16,10 @@ func TestSelectForPruning(t *testing.T) {
 	}
 	if kept := len(all) - len(selectForPruning(all)); kept != keptHourly+keptDaily-1 {
 		t.Errorf("kept %d backups", kept)
+	}
+	burst := append(slices.Repeat(all[:1], 100), all...)
+	if kept := len(burst) - len(selectForPruning(burst)); kept != keptRecent+keptHourly-1+keptDaily-1 {
+		t.Errorf("kept %d backups after a burst", kept)
 	}
 	for i := range all {
 		all[i].size = keptBytes
