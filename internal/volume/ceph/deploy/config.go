@@ -123,6 +123,10 @@ mon_lease = 1.5
 mon_election_timeout = 1
 paxos_propose_interval = 0.1
 
+# A daemon that returns waits until its peers try to connect again, by default for up to 15 s. A second
+# failure in that time would cost the monitors their quorum.
+ms_max_backoff = 1
+
 # Daemons do not back off while they search for a monitor.
 mon_client_hunt_interval_max_multiple = 1
 
