@@ -20,6 +20,8 @@ import (
 
 const demoProtected, demoFloatingIP = "steady", "10.91.0.50"
 
+const noProtected = "skipped: there is no such machine"
+
 // tallyResult is the outcome of a connection that has counted until after the kill.
 type tallyResult struct {
 	count int
@@ -59,16 +61,30 @@ func (d *demo) createProtected(ctx context.Context) (string, error) {
 	return fmt.Sprintf("machine %s runs on %s, at %s", demoProtected, d.home.Name, demoFloatingIP), err
 }
 
-// connectProtected opens one connection to the machine, and counts over it in the background.
+// connectProtected waits until the machine has booted and accepts a connection.
 func (d *demo) connectProtected(ctx context.Context) (string, error) {
 	if d.tallied == nil {
-		return "skipped: there is no such machine", nil
+		return noProtected, nil
 	}
-	var err error
-	for address := net.JoinHostPort(demoFloatingIP, counter.TallyPort); d.tally == nil; {
-		if d.tally, err = d.cluster.DialContext(ctx, "tcp", address); err != nil && backoff.Sleep(ctx, time.Second) != nil {
+	address := net.JoinHostPort(demoFloatingIP, counter.TallyPort)
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 2*time.Second) // The kernel would wait ever longer between its SYNs.
+		conn, err := d.cluster.DialContext(attempt, "tcp", address)
+		cancel()
+		if err == nil {
+			d.tally = conn
+			return "connected to " + address, nil
+		}
+		if backoff.Sleep(ctx, time.Second) != nil {
 			return "", err
 		}
+	}
+}
+
+// countProtected counts over the connection in the background, and waits until the machine has a standby.
+func (d *demo) countProtected(ctx context.Context) (string, error) {
+	if d.tallied == nil {
+		return noProtected, nil
 	}
 	go func() { d.tallied <- d.countThroughKill() }() // finish closes the connection.
 	protected := machine.UntilRunning()
@@ -91,7 +107,7 @@ func (d *demo) countThroughKill() (r tallyResult) {
 
 func (d *demo) verifyProtected(ctx context.Context) (string, error) {
 	if d.tallied == nil {
-		return "skipped: there is no such machine", nil
+		return noProtected, nil
 	}
 	select {
 	case r := <-d.tallied:
