@@ -2,6 +2,7 @@ package harness
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"io"
 	"os/exec"
@@ -9,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 )
 
@@ -50,6 +53,24 @@ func (c *Cluster) console(s *devcluster.Server, args ...string) *Console {
 		_ = cmd.Wait() // The process was killed.
 	})
 	return &Console{c: c, stdin: stdin, out: out}
+}
+
+// logConsoles logs the tail of each machine's console, as far as server s can read them.
+func (c *Cluster) logConsoles(ctx context.Context, s *devcluster.Server) {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	api, err := s.Client()
+	if err != nil {
+		return
+	}
+	defer api.Close()
+	machines, _ := client.List[*argonv1.Machine](ctx, api, "", nil)
+	for _, m := range machines {
+		short, cancel := context.WithTimeout(ctx, 3*time.Second)
+		out, _ := s.Exec(short, "machine", "console", m.GetMeta().GetName()) // It runs until it is killed.
+		cancel()
+		c.T.Logf("machine %s, console tail:\n%s", m.GetMeta().GetName(), out[max(0, len(out)-3000):])
+	}
 }
 
 // Send types the string s at the console. It first waits for a shell to respond, because input may

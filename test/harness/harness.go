@@ -209,7 +209,7 @@ func (c *Cluster) checkLogs() {
 	}
 }
 
-// logDiagnostics logs the events and the tail of each server's log.
+// logDiagnostics logs the events, and the tails of each machine's console and each server's log.
 func (c *Cluster) logDiagnostics(ctx context.Context) {
 	for _, s := range c.Servers() {
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -217,6 +217,7 @@ func (c *Cluster) logDiagnostics(ctx context.Context) {
 		cancel()
 		if err == nil {
 			c.T.Logf("events:\n%s", out)
+			c.logConsoles(ctx, s)
 			break
 		}
 	}

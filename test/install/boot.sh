@@ -5,6 +5,7 @@
 #   boot.sh ROOT
 #
 # /proc/sys and /sys are read-only so that the container cannot change the host's kernel settings.
+# /proc/sys/net belongs to the network namespace of its user, and stays writable.
 set -euo pipefail
 root=$1
 name=argon-install-$$
@@ -14,10 +15,11 @@ done
 exec unshare --mount --pid --fork --kill-child --uts --ipc --net --cgroup bash -euc '
 	root=$1
 	mount --make-rprivate /
-	mount --bind "$root" "$root"
+	mount --rbind "$root" "$root"
 	cd "$root"
 	mount -t proc proc proc
-	mount --bind proc/sys proc/sys
+	mount --bind proc/sys/net proc/sys/net
+	mount --rbind proc/sys proc/sys
 	mount -o remount,bind,ro proc/sys
 	mount -t sysfs -o ro sysfs sys
 	if [[ $(stat -f -c %T /sys/fs/cgroup) == cgroup2fs ]]; then
@@ -29,19 +31,20 @@ exec unshare --mount --pid --fork --kill-child --uts --ipc --net --cgroup bash -
 		mount -t cgroup -o none,name=systemd systemd sys/fs/cgroup/systemd
 	fi
 	mount -t tmpfs -o mode=755 tmpfs dev
-	for device in null zero full random urandom tty net/tun kvm; do
+	for device in null zero full random urandom tty net/tun kvm fuse loop-control; do
 		[[ -e /dev/$device ]] || continue
 		mkdir -p "$(dirname "dev/$device")"
 		touch "dev/$device"
 		mount --bind "/dev/$device" "dev/$device"
 	done
+	for n in {0..255}; do mknod dev/loop$n b 7 $n; done
 	mkdir dev/{pts,shm}
 	mount -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts
 	ln -s pts/ptmx dev/ptmx
 	mount -t tmpfs tmpfs dev/shm
 	mount -t tmpfs -o mode=755 tmpfs run
 	mount -t tmpfs tmpfs tmp
-	pivot_root . mnt
-	umount -l mnt
+	pivot_root . media
+	umount -l media
 	exec env -i container=argon PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin /sbin/init
 ' - "$root"

@@ -141,6 +141,12 @@ func (h *host) boot(net *network, address string) {
 	h.cmd.Stdout, h.cmd.Stderr = &printed, &printed
 	must(h.t, h.cmd.Start())
 	h.t.Cleanup(h.powerOff)
+	h.t.Cleanup(func() {
+		if h.t.Failed() && h.init != 0 {
+			log, _ := os.ReadFile(filepath.Join(h.root, "var/lib/argon/log/argon.log"))
+			h.t.Logf("%s, log tail:\n%s", h.name, log[max(0, len(log)-6000):])
+		}
+	})
 	eventually(h.t, h.name+" starts init", func() bool {
 		out, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", h.cmd.Process.Pid))
 		child := strings.Fields(string(out))
@@ -170,6 +176,10 @@ func (h *host) powerOff() {
 	h.init = 0
 	_ = h.cmd.Process.Kill() // the kernel then kills its child and everything in its namespaces
 	_ = h.cmd.Wait()
+	eventually(h.t, "the cgroups of "+h.name+" are removed", func() bool {
+		groups, _ := filepath.Glob(fmt.Sprint("/sys/fs/cgroup/*/argon-install-", h.cmd.Process.Pid))
+		return len(groups) == 0 || exec.Command("find", append(groups, "-type", "d", "-delete")...).Run() == nil
+	})
 }
 
 // network connects hosts through a bridge in a separate namespace.
