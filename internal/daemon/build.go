@@ -282,8 +282,7 @@ func (s *server) newPorts(m *components) *network.Ports {
 		Dial: func(ctx context.Context, serverID string) (net.Conn, error) {
 			return m.peers.DialData(ctx, serverID, network.ALPN)
 		},
-		Busy: m.closed.Busy,
-		Log:  s.Log,
+		Busy: m.closed.Busy, Sockets: s.sockets, Log: s.Log,
 	})
 }
 

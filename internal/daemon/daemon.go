@@ -29,6 +29,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/hostnic"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -173,8 +174,10 @@ type server struct {
 	busy      host.CPUUsage
 	disks     *disks.Disks
 	ballast   *host.Ballast
-	metrics   *metrics.Server
-	nics      *hostnic.NICs
+	// sockets limits the kernel memory of the connections to the API and to published ports.
+	sockets *tcpmem.Budget
+	metrics *metrics.Server
+	nics    *hostnic.NICs
 	// enrollment holds the listeners and the server's address. Read the address from here rather
 	// than from Options.Address. Options.Address is empty if Init or Join chose the address.
 	enrollment *enrollment.Enrollment
@@ -196,6 +199,7 @@ type server struct {
 func newServer(o Options, g *prerequisites, restart func()) *server {
 	s := &server{
 		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
+		sockets: tcpmem.NewBudget(tcpmem.DefaultLimit()),
 		metrics: metrics.New(o.Version, o.Log), restart: restart,
 		ready: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -231,6 +235,7 @@ func (s *server) run(ctx context.Context) error {
 	s.api = s.newAPIServer(handler)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.ballast.Run(ctx) })
+	g.Go(func() error { s.sockets.Run(serving); return nil })
 	g.Go(func() error { return serve(serving, newHTTPServer(rpc.ForSocket(handler), s.Log), admin) })
 	g.Go(func() error {
 		select {

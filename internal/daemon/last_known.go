@@ -39,7 +39,7 @@ func (s *server) serveLastKnown(ctx context.Context, data net.Listener) error {
 	}
 	s.Log.Warn("no quorum; serving DHCP, DNS and published ports from the last known state")
 	return snapshot.Serve(ctx, lastknown.Options{
-		Member: s.member, Address: s.enrollment.Address(), Data: data, Log: s.Log,
+		Member: s.member, Address: s.enrollment.Address(), Data: data, Sockets: s.sockets, Log: s.Log,
 		ListenData: func(address string) (net.Listener, error) { return listenTCP(ctx, "data", address, s.DataPort) },
 	})
 }

@@ -149,9 +149,9 @@ func (s *server) serveAPIAlso(ln net.Listener) {
 	_ = s.api.Serve(s.secure(ln)) // It returns when ln is closed.
 }
 
-// secure adds TLS and the limit on unauthenticated connections to a listener for the API.
+// secure adds TLS and the limits on unauthenticated connections and kernel memory to a listener for the API.
 func (s *server) secure(ln net.Listener) net.Listener {
-	return tls.NewListener(s.member.Pending().Listener(ln), s.publicTLS())
+	return tls.NewListener(s.member.Pending().Listener(s.sockets.Listener(ln)), s.publicTLS())
 }
 
 // monitorPaths fails connections over between the addresses of other servers until stop is called.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/splice"
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
 
 // Publication is the desired state of one published port: traffic to Port on any server's address
@@ -76,6 +77,8 @@ type Options struct {
 	// MaxConns limits concurrent connections. It applies separately to the client connections that
 	// this server accepts and to the tunnels that other servers open to this server.
 	MaxConns int
+	// Sockets limits the kernel memory of all TCP connections. The caller runs it.
+	Sockets *tcpmem.Budget
 	// RetryAfter is the delay before retrying a port that was in use.
 	RetryAfter time.Duration
 	// Listen defaults to net.ListenConfig.Listen. Tests replace it.
@@ -338,7 +341,7 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 		}
 		l.done.Go(func() {
 			defer func() { <-l.ports.accepted }()
-			l.forward(ctx, conn)
+			l.forward(ctx, l.ports.o.Sockets.Add(conn))
 		})
 	}
 }
@@ -413,6 +416,7 @@ func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net
 		return nil, err
 	}
 	skipTimeWait(conn)
+	p.countTunnel(conn)
 	if err := openTunnel(ctx, conn, pub.request(client)); err != nil {
 		_ = conn.Close()
 		return nil, err
@@ -432,8 +436,20 @@ func (p *Ports) dialLocal(ctx context.Context, t request) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	if tcp := tcpSocket(conn); tcp != nil {
+		tcpmem.LimitWindow(tcp)
+	}
 	// The connection outlives the dial context.
-	return p.rates.wrap(context.WithoutCancel(ctx), t.MachineID, conn), nil
+	return p.rates.wrap(context.WithoutCancel(ctx), t.MachineID, p.o.Sockets.Add(conn)), nil
+}
+
+// countTunnel limits the kernel memory of either end of a tunnel. The data that a closed end still holds is not counted, but
+// lasts only as long as the other end.
+func (p *Ports) countTunnel(conn net.Conn) {
+	if tcp := tcpSocket(conn); tcp != nil {
+		tcpmem.LimitWindow(tcp)
+		p.o.Sockets.Add(tcp)
+	}
 }
 
 // ServeTunnel serves a tunnel opened by another server until the tunnel ends or ctx is done, and
@@ -446,6 +462,7 @@ func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
 		return
 	}
 	defer func() { <-p.tunnelled }()
+	p.countTunnel(conn)
 	tolerateOutages(conn, guest)
 	if target.UDP {
 		splicePackets(ctx, &packetStream{Conn: conn}, guest)

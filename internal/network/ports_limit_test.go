@@ -2,11 +2,16 @@ package network
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
+	"syscall"
 	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
 
 func TestListenersAreRestricted(t *testing.T) {
@@ -29,5 +34,27 @@ func TestListenersAreRestricted(t *testing.T) {
 	slices.Sort(opened)
 	if want := []string{"127.0.0.1:1", "127.0.0.1:3", "192.0.2.1:1", "192.0.2.1:2"}; !slices.Equal(opened, want) || refused != 1 {
 		t.Errorf("opened %v and refused %d, want %v and 1", opened, refused, want)
+	}
+}
+
+// Each server must free its own sockets, because the other one may have memory to spare.
+func TestStalledDownloadIsReset(t *testing.T) {
+	for _, full := range []string{"a", "b"} {
+		w := newTestCluster(t, func(o *Options) {
+			if o.ServerID == full {
+				o.Sockets = tcpmem.NewBudget(0)
+			}
+		})
+		ended := make(chan error, 1)
+		w.serveTarget(web, func(conn net.Conn) {
+			_ = conn.SetDeadline(time.Now().Add(time.Minute))
+			_, err := conn.Write(make([]byte, 128<<20))
+			ended <- err
+		})
+		w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
+		w.dial(<-w.listenAddr("a", "8080"))
+		if err := <-ended; !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
+			t.Errorf("server %s is full: the guest got %v, want a reset", full, err)
+		}
 	}
 }

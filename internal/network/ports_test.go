@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -59,6 +61,7 @@ func newTestCluster(t *testing.T, change ...func(*Options)) *testCluster {
 			Busy:       func(Publication, error) {},
 			Log:        slog.New(slog.DiscardHandler),
 			RetryAfter: time.Millisecond,
+			Sockets:    tcpmem.NewBudget(tcpmem.DefaultLimit()),
 			Listen: func(ctx context.Context, network, address string) (net.Listener, error) {
 				_, port, _ := net.SplitHostPort(address)
 				ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -72,6 +75,7 @@ func newTestCluster(t *testing.T, change ...func(*Options)) *testCluster {
 			c(&o)
 		}
 		p := NewPorts(o)
+		done.Go(func() { o.Sockets.Run(ctx) })
 		done.Go(func() {
 			if err := p.Run(ctx); err != nil {
 				t.Error(err)

@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/publish"
 )
@@ -27,7 +28,9 @@ type Options struct {
 	Data net.Listener
 	// ListenData opens the data port on the server's data address.
 	ListenData func(address string) (net.Listener, error)
-	Log        *slog.Logger
+	// Sockets limits the kernel memory of published ports.
+	Sockets *tcpmem.Budget
+	Log     *slog.Logger
 }
 
 // Serve runs DHCP, DNS, router advertisements and published ports from the snapshot until ctx is
@@ -66,7 +69,7 @@ func (s *Snapshot) newPorts(o Options, peers *peer.Clients) *network.Ports {
 		local[b.Target] = b.Address
 	}
 	return network.NewPorts(network.Options{
-		Address: o.Address, ServerID: o.Member.ID(), Host: publish.Host{},
+		Address: o.Address, ServerID: o.Member.ID(), Host: publish.Host{}, Sockets: o.Sockets,
 		Published: func() ([]network.Publication, <-chan struct{}) { return s.Publications, nil },
 		LocalPort: func(t network.Target) (string, bool) { return local[t], local[t] != "" },
 		Rate:      func(machineID string) uint64 { return s.Rates[machineID] },

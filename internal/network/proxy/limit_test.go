@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -57,6 +59,32 @@ func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
 	if _, err := conn.Write(make([]byte, 256<<20)); err == nil || ctx.Err() != nil {
 		t.Errorf("the write ended with %v, and the test with %v", err, ctx.Err())
 	}
+}
+
+func TestStalledDownloadsShareTheKernelsMemory(t *testing.T) {
+	const downloads, leastBytes = 64, 256 << 10
+	w := newWorld(t)
+	var cutOff atomic.Int32
+	large := w.backend(func(out http.ResponseWriter, _ *http.Request) {
+		defer cutOff.Add(1)
+		for chunk := make([]byte, bufferBytes); ; {
+			if _, err := out.Write(chunk); err != nil {
+				return
+			}
+		}
+	})
+	w.route(Route{PathPrefix: "/large", Backends: []Backend{large}}, Route{Backends: []Backend{w.backend(says("small"))}})
+	for range downloads {
+		conn := must(tls.Dial("tcp", w.front.HTTPS.Addr().String(), w.clientTLS()))
+		defer conn.NetConn().Close()
+		fmt.Fprintf(conn, "GET /large HTTP/1.1\r\nHost: %s\r\n\r\n", testHost)
+	}
+	for deadline := time.Now().Add(stallTimeout / 2); cutOff.Load() < downloads-testSocketBytes/leastBytes; time.Sleep(memoryInterval) {
+		if time.Now().After(deadline) {
+			t.Fatalf("only %d downloads were cut off", cutOff.Load())
+		}
+	}
+	w.expect("200 small", "GET", "/", nil)
 }
 
 // withExchange returns the context that a transport gives to a dial for a request with the given context.

@@ -21,6 +21,7 @@ import (
 	"github.com/mholt/acmez/v3"
 
 	"github.com/argon-cluster/argon/internal/host/h2conn"
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
 
 // shutdownTimeout is how long requests may continue once the proxy stops. Its successor waits that long for the ports.
@@ -32,6 +33,7 @@ type Proxy struct {
 	table     atomic.Pointer[table]
 	forwarder *httputil.ReverseProxy
 	requests  *fairShare[netip.Prefix]
+	sockets   *tcpmem.Budget
 	dialer    dialer
 	accessLog *accessLog
 
@@ -43,7 +45,7 @@ type Proxy struct {
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
 	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
-	p.dialer = newDialer(p.dialBackend)
+	p.sockets, p.dialer = tcpmem.NewBudget(tcpmem.DefaultLimit()), newDialer(p.dialBackend)
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
 		return nil, err
@@ -94,6 +96,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	lingering, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
+	background.Go(func() { p.sockets.Run(lingering) })
 	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
 	handshakes, tunnels := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
 	background.Go(func() {
@@ -106,12 +109,13 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	if l.HTTP != nil {
 		plain := p.newServer(lingering, http.HandlerFunc(p.servePlain))
 		plain.ReadTimeout, plain.WriteTimeout = headerTimeout, headerTimeout
-		servers.Go(func() { serve(ctx, plain, fairListener{l.HTTP, plainConns}) })
+		servers.Go(func() { serve(ctx, plain, fairListener{p.sockets.Listener(l.HTTP), plainConns}) })
 	}
 	if l.HTTPS != nil {
 		secure := p.newServer(lingering, http.HandlerFunc(p.serveSecure))
 		h2conn.Gate(secure)
-		servers.Go(func() { serve(ctx, secure, tls.NewListener(fairListener{l.HTTPS, secureConns}, p.publicTLS())) })
+		ln := tls.NewListener(fairListener{p.sockets.Listener(l.HTTPS), secureConns}, p.publicTLS())
+		servers.Go(func() { serve(ctx, secure, ln) })
 	}
 	if l.Control != nil {
 		servers.Go(func() { serve(ctx, p.newServer(lingering, p.controlHandler(l.Failures)), l.Control) })

@@ -40,12 +40,13 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/h2conn"
+	"github.com/argon-cluster/argon/internal/host/tcpmem"
 	"github.com/argon-cluster/argon/internal/network"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const testHost = "www.example.com"
+const testHost, testSocketBytes = "www.example.com", 8 << 20
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -107,6 +108,7 @@ func (w *world) start(id string, roles []argonv1.Role) *testProxy {
 	p.config = Config{ServerID: id, Identity: must(p.bundle.Delegate()), CAs: [][]byte{w.ca.Cert.Raw}, Thumbprint: "print"}
 	p.Listeners = Listeners{HTTP: listen(), HTTPS: listen(), Relay: listen(), Control: must(net.Listen("unix", filepath.Join(p.control.Dir, socketName)))}
 	p.Proxy = must(New(must(json.Marshal(p.config)), w.TempDir(), slog.New(slog.DiscardHandler)))
+	p.sockets = tcpmem.NewBudget(testSocketBytes)
 	var serving sync.WaitGroup
 	serving.Go(func() { p.Serve(w.Context(), p.Listeners) })
 	w.Cleanup(serving.Wait)

@@ -21,7 +21,7 @@ import (
 func (p *Proxy) tunnel(opening func(network.Target)) *network.Ports {
 	t := p.table.Load()
 	return network.NewPorts(network.Options{
-		ServerID: t.ServerID, Dial: p.dialRelay, MaxConns: 1, Log: p.log,
+		ServerID: t.ServerID, Dial: p.dialRelay, MaxConns: 1, Sockets: p.sockets, Log: p.log,
 		LocalPort: func(target network.Target) (string, bool) {
 			address, ok := t.local[target]
 			if ok {
