@@ -23,6 +23,7 @@ func connect(t *testing.T, b *Budget) (near, far net.Conn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = far.Close() })
+	_ = far.SetReadDeadline(time.Now().Add(time.Minute))
 	if near, err = b.Listener(ln).Accept(); err != nil {
 		t.Fatal(err)
 	}
