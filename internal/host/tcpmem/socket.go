@@ -22,7 +22,7 @@ func (c conn) NetConn() net.Conn { return c.TCPConn }
 // Close leaves a duplicate of the socket with the Budget if much data remains to be delivered. The kernel would keep that
 // data for minutes, where nothing could measure or free it.
 func (c conn) Close() error {
-	if input, output, _ := queues(c); input > 0 || output <= orphanBytes { // Unread input makes the kernel free everything.
+	if input, output, _ := queues(c); input+output <= orphanBytes || resetsOnClose(c) {
 		return c.TCPConn.Close()
 	}
 	duplicate, err := c.File()
@@ -34,6 +34,17 @@ func (c conn) Close() error {
 	control(duplicate, func(fd int) error { return unix.Shutdown(fd, unix.SHUT_RDWR) })
 	c.budget.add(&socket{handle: duplicate, lingering: true})
 	return err
+}
+
+// resetsOnClose reports whether a socket has unread data, so that the kernel frees all of its memory when it is closed. Data
+// that has arrived out of order does not have that effect.
+func resetsOnClose(c syscall.Conn) bool {
+	var unread int
+	control(c, func(fd int) (err error) {
+		unread, err = unix.IoctlGetInt(fd, unix.SIOCINQ)
+		return err
+	})
+	return unread > 0
 }
 
 // socket is what a Budget knows of one socket.
@@ -53,12 +64,17 @@ type socket struct {
 // update measures the socket, and reports whether it is still open.
 func (s *socket) update() bool {
 	input, output, open := queues(s.handle)
-	if !open || s.lingering && output <= orphanBytes {
+	s.held = input + output
+	switch {
+	case !open:
+		return false
+	case s.lingering && s.held <= orphanBytes:
 		s.abandon()
 		return false
-	}
-	s.held = input + output
-	if s.lingering {
+	case s.lingering && output == 0: // Nobody will read the input.
+		s.reset()
+		return false
+	case s.lingering:
 		s.held = max(s.held, unsentBytes) // This limits the number of their file descriptors.
 	}
 	s.recent -= s.recent / historyIntervals

@@ -86,19 +86,29 @@ func TestVictims(t *testing.T) {
 }
 
 func TestStalledSocketsAreReset(t *testing.T) {
-	for _, closed := range []bool{false, true} {
+	for name, then := range map[string]func(near, far net.Conn){
+		"open":   func(_, _ net.Conn) {},
+		"closed": func(near, _ net.Conn) { _ = near.Close() },
+		// The FIN takes memory as input, but does not make the kernel reset the connection. Data that is out of order does the same.
+		"closed by both": func(near, far net.Conn) {
+			_ = far.(*net.TCPConn).CloseWrite()
+			for input := uint64(0); input == 0; time.Sleep(time.Millisecond) {
+				input, _, _ = queues(near.(conn))
+			}
+			_ = near.Close()
+		},
+	} {
 		b := NewBudget(0)
 		idle, _ := connect(t, b)
 		near, far := connect(t, b)
-		if fill(t, near); closed {
-			_ = near.Close()
-		}
+		fill(t, near)
+		then(near, far)
 		sockets := b.enforce(b.enforce(nil))
 		if _, err := io.Copy(io.Discard, far); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("closed %v: the peer got %v, want a reset", closed, err)
+			t.Errorf("%s: the peer got %v, want a reset", name, err)
 		}
 		if _, err := idle.Write([]byte{0}); err != nil || len(sockets) != 1 {
-			t.Errorf("closed %v: an idle connection got %v, and %d sockets count", closed, err, len(sockets))
+			t.Errorf("%s: an idle connection got %v, and %d sockets count", name, err, len(sockets))
 		}
 	}
 }
