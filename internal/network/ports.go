@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/host/splice"
 	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
@@ -75,7 +76,8 @@ type Options struct {
 	// direction. Zero means no limit. If Rate is nil, no machine has a limit.
 	Rate func(machineID string) uint64
 	// MaxConns limits concurrent connections. It applies separately to the client connections that
-	// this server accepts and to the tunnels that other servers open to this server.
+	// this server accepts and to the tunnels that other servers open to this server. A further
+	// connection displaces one of the project, the port and the client that have the most.
 	MaxConns int
 	// Sockets limits the kernel memory of all TCP connections. The caller runs it.
 	Sockets *tcpmem.Budget
@@ -87,14 +89,13 @@ type Options struct {
 
 // Ports serves the published ports of one server.
 type Ports struct {
-	o         Options
-	accepted  chan struct{} // one token for each accepted connection
-	tunnelled chan struct{}
-	rates     rates
+	o                   Options
+	accepted, tunnelled *fairshare.Slots[owner]
+	rates               rates
 	// addresses holds the host's addresses. Only Run uses it.
 	addresses []netip.Addr
-	// transparent holds the targets of the publications that preserve client addresses.
-	transparent atomic.Pointer[map[Target]bool]
+	// targets holds what the publications say of each guest's port.
+	targets atomic.Pointer[map[Target]targetOptions]
 
 	mu        sync.Mutex
 	listeners map[portKey]*listener
@@ -122,8 +123,8 @@ func NewPorts(o Options) *Ports {
 	}
 	return &Ports{
 		o:          o,
-		accepted:   make(chan struct{}, o.MaxConns),
-		tunnelled:  make(chan struct{}, o.MaxConns),
+		accepted:   fairshare.New[owner](o.MaxConns),
+		tunnelled:  fairshare.New[owner](o.MaxConns),
 		rates:      rates{limit: o.Rate},
 		listeners:  map[portKey]*listener{},
 		maxSockets: socketLimit(),
@@ -180,7 +181,7 @@ func (p *Ports) reconcile(ctx context.Context, published []Publication) bool {
 			want[at] = append(want[at], pub)
 		}
 	}
-	p.setTransparent(published)
+	p.setTargets(published)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for port, l := range p.listeners {
@@ -333,14 +334,9 @@ func (l *listener) serve(ctx context.Context, ln net.Listener) {
 			}
 			continue
 		}
-		select {
-		case l.ports.accepted <- struct{}{}:
-		default:
-			splice.Reset(conn)
-			continue
-		}
+		ctx, release := l.admit(ctx, conn.RemoteAddr())
 		l.done.Go(func() {
-			defer func() { <-l.ports.accepted }()
+			defer release()
 			l.forward(ctx, l.ports.o.Sockets.Add(conn))
 		})
 	}
@@ -405,11 +401,12 @@ func (p *Ports) Dial(ctx context.Context, serverID string, t Target) (net.Conn, 
 func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
+	r := request{pub.Target, addressOf(client)}
 	switch pub.ServerID {
 	case "":
 		return nil, fmt.Errorf("machine %s is not running", pub.Machine)
 	case p.o.ServerID:
-		return p.dialLocal(ctx, pub.request(client))
+		return p.dialLocal(ctx, r)
 	}
 	conn, err := p.o.Dial(ctx, pub.ServerID)
 	if err != nil {
@@ -417,7 +414,7 @@ func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net
 	}
 	skipTimeWait(conn)
 	p.countTunnel(conn)
-	if err := openTunnel(ctx, conn, pub.request(client)); err != nil {
+	if err := openTunnel(ctx, conn, r); err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
@@ -443,68 +440,56 @@ func (p *Ports) dialLocal(ctx context.Context, t request) (net.Conn, error) {
 	return p.rates.wrap(context.WithoutCancel(ctx), t.MachineID, p.o.Sockets.Add(conn)), nil
 }
 
-// countTunnel limits the kernel memory of either end of a tunnel. The data that a closed end still holds is not counted, but
-// lasts only as long as the other end.
-func (p *Ports) countTunnel(conn net.Conn) {
-	if tcp := tcpSocket(conn); tcp != nil {
-		tcpmem.LimitWindow(tcp)
-		p.o.Sockets.Add(tcp)
-	}
-}
-
 // ServeTunnel serves a tunnel opened by another server until the tunnel ends or ctx is done, and
 // closes conn. The caller must have verified that the peer is a server in this cluster.
 func (p *Ports) ServeTunnel(ctx context.Context, conn net.Conn) {
-	guest, target, err := p.acceptTunnel(ctx, conn)
-	if err != nil {
+	if err := p.serveTunnel(ctx, conn); err != nil {
 		p.o.Log.Debug("rejected port tunnel", "err", err)
 		_ = conn.Close()
-		return
 	}
-	defer func() { <-p.tunnelled }()
-	p.countTunnel(conn)
-	tolerateOutages(conn, guest)
-	if target.UDP {
-		splicePackets(ctx, &packetStream{Conn: conn}, guest)
-		return
-	}
-	splice.Join(ctx, conn, guest)
 }
 
-// acceptTunnel reads a tunnel's header and connects to the guest. On success, it has acquired a
-// slot in the p.tunnelled semaphore, which the caller must release.
-func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn) (guest net.Conn, target request, err error) {
+// serveTunnel returns an error if it could not connect the tunnel to a guest.
+func (p *Ports) serveTunnel(ctx context.Context, conn net.Conn) error {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stop()
+	if err := conn.SetDeadline(time.Now().Add(headerTimeout)); err != nil {
+		return err
+	}
+	r, err := readRequest(conn)
+	if stop(); err != nil { // From here on, a close must not look like the end of the guest's data.
+		return err
+	}
+	ctx, release := p.admitTunnel(ctx, r)
+	defer release()
+	guest, err := p.acceptTunnel(ctx, conn, r)
+	if err != nil {
+		return err
+	}
+	p.countTunnel(conn)
+	tolerateOutages(conn, guest)
+	if r.UDP {
+		splicePackets(ctx, &packetStream{Conn: conn}, guest)
+	} else {
+		splice.Join(ctx, conn, guest)
+	}
+	return nil
+}
+
+// acceptTunnel connects to the guest, and answers the tunnel's request.
+func (p *Ports) acceptTunnel(ctx context.Context, conn net.Conn, r request) (guest net.Conn, err error) {
 	answer := func(b byte) error {
 		_, err := conn.Write([]byte{b})
 		return err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	defer stop()
-	if err := conn.SetDeadline(time.Now().Add(headerTimeout)); err != nil {
-		return nil, target, err
-	}
-	if target, err = readRequest(conn); err != nil {
-		return nil, target, err
-	}
-	select {
-	case p.tunnelled <- struct{}{}:
-	default:
-		return nil, target, errors.Join(errors.New("too many tunnels for published ports"), answer(tunnelBusy))
-	}
-	defer func() {
-		if err != nil {
-			<-p.tunnelled
-		}
-	}()
-	dialling, cancel := context.WithTimeout(ctx, headerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
-	guest, err = p.dialLocal(dialling, target)
-	if err != nil {
-		return nil, target, errors.Join(err, answer(tunnelNotFound))
+	if guest, err = p.dialLocal(ctx, r); err != nil {
+		return nil, errors.Join(err, answer(tunnelNotFound))
 	}
 	if err := errors.Join(answer(tunnelReady), conn.SetDeadline(time.Time{})); err != nil {
 		_ = guest.Close()
-		return nil, target, err
+		return nil, err
 	}
-	return guest, target, nil
+	return guest, nil
 }

@@ -3,6 +3,7 @@ package network
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -55,6 +56,50 @@ func TestStalledDownloadIsReset(t *testing.T) {
 		w.dial(<-w.listenAddr("a", "8080"))
 		if err := <-ended; !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
 			t.Errorf("server %s is full: the guest got %v, want a reset", full, err)
+		}
+	}
+}
+
+func TestConnectionsAreBounded(t *testing.T) {
+	w := newTestCluster(t, func(o *Options) { o.MaxConns = 1 })
+	w.guest(web)
+	w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
+	address := <-w.listenAddr("a", "8080")
+	first := w.dial(address)
+	w.waitForConn(8080)
+	w.dial(address)
+	if _, err := first.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the first connection got %v, want a reset", err)
+	}
+}
+
+// The limit is reached either where the clients connect, or where the guests run.
+func TestFloodDisplacesOnlyItsOwnConnections(t *testing.T) {
+	const limit = 100
+	for _, full := range []string{"a", "b"} {
+		w := newTestCluster(t, func(o *Options) {
+			if o.ServerID == full {
+				o.MaxConns = limit
+			}
+		})
+		flooded := Target{MachineID: "M2", GuestPort: 80}
+		w.serveTarget(flooded, func(conn net.Conn) {
+			_, _ = conn.Write([]byte{0})
+			_, _ = io.Copy(io.Discard, conn)
+		})
+		w.guest(web)
+		w.publish(Publication{Port: 8080, Target: web, ServerID: "b", Project: "shop"},
+			Publication{Port: 8081, Target: flooded, ServerID: "b", Project: "other"})
+		quiet, busy := <-w.listenAddr("a", "8080"), <-w.listenAddr("a", "8081")
+		before := w.dial(quiet)
+		w.waitForConn(8080)
+		for range 4 * limit {
+			_, _ = w.dial(busy).Read(make([]byte, 1))
+		}
+		for when, conn := range map[string]*net.TCPConn{"before": before, "during": w.dial(quiet)} {
+			if got, err := roundTrip(t, conn, "x"); err != nil || got != "X" {
+				t.Errorf("server %s is full: a connection from %s the flood got %q and %v", full, when, got, err)
+			}
 		}
 	}
 }

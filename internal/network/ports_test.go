@@ -327,19 +327,6 @@ func TestPortInUse(t *testing.T) {
 	}
 }
 
-func TestConnectionsAreBounded(t *testing.T) {
-	w := newTestCluster(t, func(o *Options) { o.MaxConns = 1 })
-	w.guest(web)
-	w.publish(Publication{Port: 8080, Target: web, ServerID: "b"})
-	address := <-w.listenAddr("a", "8080")
-	first := w.dial(address)
-	w.waitForConn(8080)
-	wantReset(t, address)
-	if got, err := roundTrip(t, first, "first"); err != nil || got != "FIRST" {
-		t.Errorf("the first connection: %q, %v", got, err)
-	}
-}
-
 func TestHeader(t *testing.T) {
 	for _, target := range []Target{{GuestPort: 80}, {MachineID: strings.Repeat("x", 65), GuestPort: 80}, {MachineID: "M"}} {
 		if _, err := appendHeader(nil, target); err == nil {

@@ -7,29 +7,39 @@ import (
 
 // This file implements Publication.PreserveClientIP.
 
-// request returns the request for a client's connection to the backend.
-func (p Publication) request(client net.Addr) request {
-	r := request{Target: p.Target}
-	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok && p.PreserveClientIP {
-		r.client = c.AddrPort().Addr().Unmap()
+// addressOf returns the IP address of a client, which may be nil.
+func addressOf(client net.Addr) netip.Addr {
+	if c, ok := client.(interface{ AddrPort() netip.AddrPort }); ok {
+		return c.AddrPort().Addr().Unmap()
 	}
-	return r
+	return netip.Addr{}
 }
 
-func (p *Ports) setTransparent(published []Publication) {
-	targets := map[Target]bool{}
+// targetOptions holds what a guest's server needs to know of the publications of one of the guest's ports.
+type targetOptions struct {
+	project          string
+	preserveClientIP bool
+}
+
+func (p *Ports) setTargets(published []Publication) {
+	targets := map[Target]targetOptions{}
 	for _, pub := range published {
-		if pub.PreserveClientIP {
-			targets[pub.Target] = true
-		}
+		targets[pub.Target] = targetOptions{pub.Project, pub.PreserveClientIP || targets[pub.Target].preserveClientIP}
 	}
-	p.transparent.Store(&targets)
+	p.targets.Store(&targets)
+}
+
+func (p *Ports) optionsOf(t Target) targetOptions {
+	if targets := p.targets.Load(); targets != nil {
+		return (*targets)[t]
+	}
+	return targetOptions{}
 }
 
 // dialer returns the dialer for a connection to a local guest. Other servers are not trusted to choose
 // the source address unless the port has the option.
 func (p *Ports) dialer(r request, guest string) *net.Dialer {
-	if targets := p.transparent.Load(); targets == nil || !(*targets)[r.Target] {
+	if !p.optionsOf(r.Target).preserveClientIP {
 		return &net.Dialer{}
 	}
 	return p.o.Host.DialerFrom(r.client, guest, r.UDP)

@@ -45,7 +45,6 @@ const (
 	// tunnelNotFound means that the machine does not run on this server, or does not have that
 	// port.
 	tunnelNotFound byte = 2
-	tunnelBusy     byte = 3
 )
 
 // errHeader indicates a malformed tunnel header.
@@ -94,7 +93,7 @@ func readHeader(r io.Reader) (Target, error) {
 // request describes a connection to a guest.
 type request struct {
 	Target
-	// client is the source address that the guest should see. It may be zero.
+	// client is the address that the connection came from. It may be zero.
 	client netip.Addr
 }
 
@@ -153,8 +152,6 @@ func openTunnel(ctx context.Context, conn net.Conn, r request) error {
 			return ctx.Err()
 		}
 		return conn.SetDeadline(time.Time{})
-	case tunnelBusy:
-		return errors.New("the machine's server has too many connections")
 	default:
 		return errors.New("the workload is not running on its server, or does not listen on the port")
 	}

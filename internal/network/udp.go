@@ -7,11 +7,11 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/argon-cluster/argon/internal/host/chans"
+	"golang.org/x/time/rate"
 )
 
 // This file forwards UDP. Each client address gets its own flow to the machine, similar to a
@@ -23,14 +23,17 @@ const (
 	flowIdleTimeout = 2 * time.Minute
 	// maxDatagram is the maximum size of a datagram, in bytes.
 	maxDatagram = 1<<16 - 1
-	// flowQueueLen is the number of datagrams queued per flow. Further datagrams are dropped, as on
-	// any network.
-	flowQueueLen = 64
+	// flowQueueLen and flowQueueBytes limit the datagrams queued per flow. Further datagrams are
+	// dropped, as on any network.
+	flowQueueLen, flowQueueBytes = 64, maxDatagram
+	// flowsPerSecond limits the new flows of a port. One forged datagram can cost a TLS handshake.
+	flowsPerSecond = 500
 )
 
 // servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
-	flows := map[netip.AddrPort]*udpFlow{}
+	var flows sync.Map // It maps a client's netip.AddrPort to its *udpFlow.
+	newFlows := rate.NewLimiter(flowsPerSecond, flowsPerSecond)
 	buf := make([]byte, maxDatagram)
 	for {
 		n, address, err := conn.ReadFrom(buf)
@@ -41,46 +44,31 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if err != nil || !ok {
 			continue // The error is about an undeliverable reply, which affects only one client.
 		}
-		s := flows[from.AddrPort()]
-		if s == nil || chans.IsClosed(s.end) {
-			if s = l.newFlow(ctx, conn, from, flows); s == nil {
-				continue
-			}
-		}
-		select {
-		case s.queue <- bytes.Clone(buf[:n]):
-		default:
+		if s, ok := flows.Load(from.AddrPort()); ok {
+			s.(*udpFlow).enqueue(buf[:n])
+		} else if newFlows.Allow() {
+			s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen)}
+			s.enqueue(buf[:n])
+			flows.Store(from.AddrPort(), s)
+			l.done.Go(func() {
+				defer flows.Delete(from.AddrPort())
+				l.serveFlow(ctx, s)
+			})
 		}
 	}
 }
 
-// newFlow creates the flow for a new client. It returns nil if the connection limit has been
-// reached.
-func (l *listener) newFlow(ctx context.Context, conn net.PacketConn, from *net.UDPAddr, flows map[netip.AddrPort]*udpFlow) *udpFlow {
-	for key, s := range flows { // prune flows that ended since the last call
-		if chans.IsClosed(s.end) {
-			delete(flows, key)
-		}
+// serveFlow forwards a flow until it ends.
+func (l *listener) serveFlow(ctx context.Context, s *udpFlow) {
+	ctx, release := l.admit(ctx, s.address)
+	defer release()
+	ctx, guest, end := l.dialBackend(ctx, s.address)
+	if guest == nil {
+		return
 	}
-	select {
-	case l.ports.accepted <- struct{}{}:
-	default:
-		return nil
-	}
-	s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen), end: make(chan struct{})}
-	flows[from.AddrPort()] = s
-	l.done.Go(func() {
-		defer func() { <-l.ports.accepted }()
-		defer close(s.end)
-		ctx, guest, end := l.dialBackend(ctx, from)
-		if guest == nil {
-			return
-		}
-		defer end()
-		ctx, cancel := context.WithCancel(ctx)
-		splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, guest)
-	})
-	return s
+	defer end()
+	ctx, cancel := context.WithCancel(ctx)
+	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, guest)
 }
 
 // udpFlow is the state of one external client of a published port.
@@ -88,8 +76,16 @@ type udpFlow struct {
 	conn    net.PacketConn
 	address net.Addr
 	queue   chan []byte
-	// end is closed when the flow has ended.
-	end chan struct{}
+	// queuedBytes is the size of the datagrams in queue.
+	queuedBytes atomic.Int64
+}
+
+// enqueue queues a copy of a datagram if there is room. Only one goroutine may call it.
+func (s *udpFlow) enqueue(datagram []byte) {
+	if size := int64(len(datagram)); len(s.queue) < flowQueueLen && s.queuedBytes.Load()+size <= flowQueueBytes {
+		s.queuedBytes.Add(size)
+		s.queue <- bytes.Clone(datagram)
+	}
 }
 
 // flowConn adapts the client side of a flow to io.ReadWriteCloser.
@@ -107,6 +103,7 @@ func (r *flowConn) Close() error {
 func (r *flowConn) Read(b []byte) (int, error) {
 	select {
 	case packet := <-r.queue:
+		r.queuedBytes.Add(-int64(len(packet)))
 		return copy(b, packet), nil
 	case <-r.ctx.Done():
 		return 0, r.ctx.Err()

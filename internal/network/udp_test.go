@@ -38,6 +38,38 @@ func TestUDPPort(t *testing.T) {
 	}
 }
 
+// A busy DNS server sees a new client port for each query.
+func TestNewFlowsDisplaceOldOnes(t *testing.T) {
+	w := newTestCluster(t, func(o *Options) {
+		o.Address, o.MaxConns = map[string]string{"a": "127.0.0.1", "b": "127.0.0.2"}[o.ServerID], 2
+	})
+	names, port := Target{MachineID: "M1", GuestPort: 53, UDP: true}, freeUDPPort(t)
+	w.guestUDP(names)
+	w.publish(Publication{Port: port, Target: names, ServerID: "a"})
+	for range 10 {
+		if got := roundTripUDP(t, port, "x"); got != "X" {
+			t.Fatalf("got %q", got)
+		}
+	}
+}
+
+func TestFlowQueueIsLimited(t *testing.T) {
+	for size, want := range map[int]int{1: flowQueueLen, flowQueueBytes / 4: 4, maxDatagram: 1} {
+		flow := &flowConn{udpFlow: &udpFlow{queue: make(chan []byte, flowQueueLen)}, ctx: t.Context()}
+		for range 2 { // Reading makes room again.
+			for range 2 * flowQueueLen {
+				flow.enqueue(make([]byte, size))
+			}
+			if len(flow.queue) != want {
+				t.Errorf("%d datagrams of %d bytes are queued, want %d", len(flow.queue), size, want)
+			}
+			for len(flow.queue) > 0 {
+				_, _ = flow.Read(nil)
+			}
+		}
+	}
+}
+
 // roundTripUDP resends until it gets a reply, because the port may not be open yet.
 func roundTripUDP(t *testing.T, port uint16, question string) string {
 	conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(port)})

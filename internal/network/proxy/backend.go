@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 )
 
 // This file balances requests among backends. A request moves on to another backend only if the first one cannot have
@@ -76,31 +77,31 @@ type dialer struct {
 	dial dialFunc
 	// writers has a slot for each write in progress to a gRPC backend. While such a backend does not read, the transport
 	// keeps a buffer of up to 512 KiB for each call, even after its client has gone.
-	writers *fairShare[Backend]
+	writers *fairshare.Slots[Backend]
 	// grpc has a slot for each connection to a gRPC backend, by workload. A hostile backend can make the transport forget a
 	// connection without closing it.
-	grpc *fairShare[string]
+	grpc *fairshare.Slots[string]
 	// retries enforces retriesPerSecond.
 	retries *rate.Limiter
 }
 
 func newDialer(dial dialFunc) dialer {
 	return dialer{
-		dial: dial, writers: newFairShare[Backend](maxRequests), grpc: newFairShare[string](maxGRPCConnections),
+		dial: dial, writers: fairshare.New[Backend](maxRequests), grpc: fairshare.New[string](maxGRPCConnections),
 		retries: rate.NewLimiter(retriesPerSecond, retriesPerSecond),
 	}
 }
 
-// watchedConn has a slot in a fairShare during each write. It is closed if it loses the slot.
+// watchedConn has a slot in writers during each write. It is closed if it loses the slot.
 type watchedConn struct {
 	net.Conn
 
 	backend Backend
-	writers *fairShare[Backend]
+	writers *fairshare.Slots[Backend]
 }
 
 func (c watchedConn) Write(p []byte) (int, error) {
-	defer c.writers.admit(c.backend, func() { _ = c.Close() })()
+	defer c.writers.Admit(c.backend, func() { _ = c.Close() })()
 	return c.Conn.Write(p)
 }
 
@@ -129,7 +130,7 @@ func newBackend(config Backend, d dialer, dials dialSlots) *backend {
 		if err != nil {
 			return nil, err
 		}
-		release := d.grpc.admit(config.Target.MachineID, func() { _ = conn.Close() })
+		release := d.grpc.Admit(config.Target.MachineID, func() { _ = conn.Close() })
 		return watchedConn{&admittedConn{conn, release}, config, d.writers}, nil
 	}
 	b.http2.Protocols = &http.Protocols{}

@@ -18,6 +18,7 @@ import (
 	"unicode"
 
 	"github.com/argon-cluster/argon/internal/host/h2conn"
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // ChallengePath is the prefix of the paths of HTTP-01 challenges.
@@ -123,11 +124,11 @@ func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 		defer func() { _ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(headerTimeout)) }()
 	}
 	t, conn := p.table.Load(), r.Context().Value(connKey{}).(clientConn)
-	x := &exchange{conn: conn, client: t.clientAddress(conn.client)}
+	x := &exchange{conn: conn.Conn, client: t.clientAddress(conn.client)}
 	ctx, cancel := context.WithCancel(context.WithValue(r.Context(), exchangeKey{}, x))
 	defer cancel()
 	x.cancel, x.done = cancel, ctx.Done()
-	defer h2conn.AfterResponse(r, p.requests.admit(clientOf(conn), x.abort))
+	defer h2conn.AfterResponse(r, p.requests.Admit(clientOf(conn), x.abort))
 	if len(r.URL.Path) > maxPathBytes {
 		w.WriteHeader(http.StatusRequestURITooLong)
 		return
@@ -184,6 +185,9 @@ func (p *Proxy) finish(x *exchange, r *http.Request, began time.Time) {
 	}
 	if x.forwarding {
 		x.err = errCutOff
+		if !r.ProtoAtLeast(1, 1) {
+			splice.Reset(x.conn) // In HTTP/1.0, a clean close is the end of a complete response.
+		}
 	}
 	if x.err != nil {
 		e.Error = x.err.Error()

@@ -2,15 +2,14 @@ package proxy
 
 import (
 	"context"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"runtime"
 	"runtime/metrics"
-	"sync"
 	"time"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 )
 
 // These limits bound what clients can make a proxy hold.
@@ -36,107 +35,17 @@ const (
 	stallTimeout = 2 * time.Minute
 )
 
-// evictionSample is the number of slots among which a full fairShare chooses its victim. If one client has half of the
-// slots, another client is the victim once in 65,536 times.
-const evictionSample = 16
-
-// fairShare divides a fixed number of slots among clients. It never refuses a client, because slow clients could then lock
-// out all others. Instead, it takes a slot from a client that has many. It is safe for concurrent use.
-type fairShare[K comparable] struct {
-	limit int
-
-	mu    sync.Mutex
-	slots []*slot[K]
-	held  map[K]int
-}
-
-type slot[K comparable] struct {
-	client K
-	evict  func()
-	// index is the position in fairShare.slots, or -1 after the release.
-	index int
-}
-
-func newFairShare[K comparable](limit int) *fairShare[K] {
-	return &fairShare[K]{limit: limit, held: map[K]int{}}
-}
-
-// admit gives a client a slot until release is called, or until the slot is taken away with evict. Release may be
-// called repeatedly.
-func (f *fairShare[K]) admit(client K, evict func()) (release func()) {
-	s := &slot[K]{client: client, evict: evict}
-	if victim := f.add(s); victim != nil {
-		victim.evict()
-	}
-	return func() { f.release(s) }
-}
-
-func (f *fairShare[K]) add(s *slot[K]) (victim *slot[K]) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.slots) >= f.limit {
-		victim = f.sample()
-		f.remove(victim)
-	}
-	s.index, f.slots = len(f.slots), append(f.slots, s)
-	f.held[s.client]++
-	return victim
-}
-
-// sample returns a slot of a client that has many. The caller holds mu, and a slot must be in use.
-func (f *fairShare[K]) sample() (victim *slot[K]) {
-	for range evictionSample {
-		if other := f.slots[rand.IntN(len(f.slots))]; victim == nil || f.held[other.client] > f.held[victim.client] {
-			victim = other
-		}
-	}
-	return victim
-}
-
-// evictable is a fairShare with any kind of client.
+// evictable is a fairshare.Slots with any kind of client.
 type evictable interface {
-	// heaviest chooses a client that has many slots. It returns their number, which is zero if no slot is in use, and a function
-	// that takes one of them away.
-	heaviest() (held int, evict func())
-}
-
-func (f *fairShare[K]) heaviest() (held int, evict func()) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.slots) == 0 {
-		return 0, nil
-	}
-	s := f.sample()
-	return f.held[s.client], func() {
-		f.release(s)
-		s.evict()
-	}
-}
-
-func (f *fairShare[K]) release(s *slot[K]) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.remove(s)
-}
-
-func (f *fairShare[K]) remove(s *slot[K]) {
-	if s.index < 0 {
-		return
-	}
-	last := len(f.slots) - 1
-	f.slots[s.index], f.slots[last].index = f.slots[last], s.index
-	f.slots[last], f.slots, s.index = nil, f.slots[:last], -1
-	if f.held[s.client]--; f.held[s.client] == 0 {
-		delete(f.held, s.client)
-	}
+	Heaviest() (held int, evict func())
 }
 
 // limitMemory closes connections while the live heap exceeds limit: first those of the backends that a write is waiting for,
 // and then those of the clients or workloads with the most slots in any of the other shares. It returns when ctx is done.
-func limitMemory(ctx context.Context, limit uint64, writers *fairShare[Backend], others ...evictable) {
+func limitMemory(ctx context.Context, limit uint64, writers *fairshare.Slots[Backend], others ...evictable) {
 	for backoff.Sleep(ctx, memoryInterval) == nil {
 		excess := excessBytes(limit)
-		if excess > 0 && evictHeaviest(writers.limit, writers) > 0 {
+		if excess > 0 && evictHeaviest(writers.Len(), writers) > 0 {
 			_ = backoff.Sleep(ctx, memoryInterval) // The blocked calls need a moment to end.
 			excess = excessBytes(limit)
 		}
@@ -169,7 +78,7 @@ func evictHeaviest(n int, shares ...evictable) int {
 		var evictVictim func()
 		most := 0
 		for _, share := range shares {
-			if held, evict := share.heaviest(); held > most {
+			if held, evict := share.Heaviest(); held > most {
 				most, evictVictim = held, evict
 			}
 		}
@@ -181,11 +90,11 @@ func evictHeaviest(n int, shares ...evictable) int {
 	return n
 }
 
-// fairListener limits its open connections with a fairShare.
+// fairListener limits its open connections with fair shares.
 type fairListener struct {
 	net.Listener
 
-	share *fairShare[netip.Prefix]
+	share *fairshare.Slots[netip.Prefix]
 }
 
 func (l fairListener) Accept() (net.Conn, error) {
@@ -193,7 +102,7 @@ func (l fairListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &admittedConn{conn, l.share.admit(clientOf(conn), func() { _ = conn.Close() })}, nil
+	return &admittedConn{conn, l.share.Admit(clientOf(conn), func() { _ = conn.Close() })}, nil
 }
 
 type admittedConn struct {
@@ -201,6 +110,9 @@ type admittedConn struct {
 
 	release func()
 }
+
+// NetConn lets splice.Reset reach the socket.
+func (c *admittedConn) NetConn() net.Conn { return c.Conn }
 
 func (c *admittedConn) Close() error {
 	c.release()
@@ -212,9 +124,4 @@ func peerOf(conn net.Conn) netip.Addr {
 	return peer.AddrPort().Addr().Unmap()
 }
 
-// clientOf returns the addresses that count as one client. An IPv6 subscriber can have a whole /48.
-func clientOf(conn net.Conn) netip.Prefix {
-	peer := peerOf(conn).WithZone("")
-	client, _ := peer.Prefix(min(peer.BitLen(), 48))
-	return client
-}
+func clientOf(conn net.Conn) netip.Prefix { return fairshare.ClientOf(peerOf(conn)) }

@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/network"
 )
 
@@ -24,18 +25,18 @@ import (
 func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	runtime.GC()
 	limit := liveBytes() + 64<<20
-	quiet, flooded := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
-	quiet.admit(netip.MustParsePrefix("192.0.2.1/32"), func() { t.Error("a modest client was disconnected") })
+	quiet, flooded := fairshare.New[netip.Prefix](maxConnections), fairshare.New[string](maxTunnels)
+	quiet.Admit(netip.MustParsePrefix("192.0.2.1/32"), func() { t.Error("a modest client was disconnected") })
 	for range 128 {
 		var header atomic.Pointer[[1 << 20]byte]
 		header.Store(new([1 << 20]byte))
-		flooded.admit("workload", func() { header.Store(nil) })
+		flooded.Admit("workload", func() { header.Store(nil) })
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	var limiting sync.WaitGroup
 	defer limiting.Wait()
 	defer cancel()
-	limiting.Go(func() { limitMemory(ctx, limit, newFairShare[Backend](1), quiet, flooded) })
+	limiting.Go(func() { limitMemory(ctx, limit, fairshare.New[Backend](1), quiet, flooded) })
 	for runtime.GC(); liveBytes() > limit; time.Sleep(memoryInterval) {
 		if ctx.Err() != nil {
 			t.Fatalf("%d MiB are in use, want at most %d", liveBytes()>>20, limit>>20)
@@ -126,8 +127,8 @@ func TestConnectionsToGRPCBackendsAreLimited(t *testing.T) {
 	for range maxAttemptDials {
 		_ = must(b.http2.DialContext(ctx, "", "")).Close()
 	}
-	if _, err := b.http2.DialContext(ctx, "", ""); !errors.Is(err, errRedials) || len(d.grpc.slots) > 0 {
-		t.Errorf("one more dial ended with %v, and %d closed connections count", err, len(d.grpc.slots))
+	if _, err := b.http2.DialContext(ctx, "", ""); !errors.Is(err, errRedials) || d.grpc.Len() > 0 {
+		t.Errorf("one more dial ended with %v, and %d closed connections count", err, d.grpc.Len())
 	}
 	var conns []net.Conn
 	for range maxGRPCConnections + 10 {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/mholt/acmez/v3"
 
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/host/h2conn"
 	"github.com/argon-cluster/argon/internal/host/tcpmem"
 )
@@ -32,7 +33,7 @@ type Proxy struct {
 	log       *slog.Logger
 	table     atomic.Pointer[table]
 	forwarder *httputil.ReverseProxy
-	requests  *fairShare[netip.Prefix]
+	requests  *fairshare.Slots[netip.Prefix]
 	sockets   *tcpmem.Budget
 	dialer    dialer
 	accessLog *accessLog
@@ -44,7 +45,7 @@ type Proxy struct {
 
 // New returns a Proxy for a Config in JSON form. It keeps its access logs in logDir, and deletes everything else there.
 func New(config []byte, logDir string, logger *slog.Logger) (*Proxy, error) {
-	p := &Proxy{log: logger, requests: newFairShare[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
+	p := &Proxy{log: logger, requests: fairshare.New[netip.Prefix](maxRequests), accessLog: &accessLog{dir: logDir, log: logger}}
 	p.sockets, p.dialer = tcpmem.NewBudget(tcpmem.DefaultLimit()), newDialer(p.dialBackend)
 	p.table.Store(&table{})
 	if err := p.configure(config); err != nil {
@@ -97,8 +98,8 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	defer stop()
 	background.Go(func() { p.accessLog.run(lingering, p.table.Load) })
 	background.Go(func() { p.sockets.Run(lingering) })
-	plainConns, secureConns := newFairShare[netip.Prefix](maxConnections), newFairShare[netip.Prefix](maxConnections)
-	handshakes, tunnels := newFairShare[netip.Prefix](maxConnections), newFairShare[string](maxTunnels)
+	plainConns, secureConns := fairshare.New[netip.Prefix](maxConnections), fairshare.New[netip.Prefix](maxConnections)
+	handshakes, tunnels := fairshare.New[netip.Prefix](maxConnections), fairshare.New[string](maxTunnels)
 	background.Go(func() {
 		limitMemory(ctx, maxLiveBytes, p.dialer.writers, plainConns, secureConns, p.requests, p.dialer.grpc, handshakes, tunnels)
 	})

@@ -512,28 +512,6 @@ func TestRelayAdmitsOnlyPublicProxies(t *testing.T) {
 	}
 }
 
-func TestFairShare(t *testing.T) {
-	const limit = 1000
-	f, evicted := newFairShare[int](limit), 0
-	for i := range 10 {
-		f.admit(i, func() { t.Error("a modest client lost its slot") })
-	}
-	var releases []func()
-	for range 20 * limit {
-		releases = append(releases, f.admit(-1, func() { evicted++ }))
-	}
-	if want := 19*limit + 10; evicted != want {
-		t.Errorf("%d slots were taken away, want %d", evicted, want)
-	}
-	for _, release := range releases {
-		release()
-		release()
-	}
-	if len(f.slots) != 10 || len(f.held) != 10 {
-		t.Errorf("%d slots of %d clients remain, want 10", len(f.slots), len(f.held))
-	}
-}
-
 // FuzzMatch checks that no request for the open route resolves to the restricted one (RFC 3986, section 5.2).
 func FuzzMatch(f *testing.F) {
 	for _, seed := range []string{"/admin", "/a/../admin", "/x%2fy/../admin", "//x/admin"} {

@@ -4,13 +4,17 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/cork"
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/network"
 )
 
@@ -38,8 +42,29 @@ func (p *Proxy) dialBackend(ctx context.Context, b Backend) (net.Conn, error) {
 
 func (p *Proxy) dialRelay(ctx context.Context, serverID string) (net.Conn, error) {
 	t := p.table.Load()
-	dialer := tls.Dialer{Config: t.relayTLS(func(id string, _ *x509.Certificate) bool { return id == serverID })}
-	return dialer.DialContext(ctx, "tcp", t.Servers[serverID].Relay)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", t.Servers[serverID].Relay)
+	if err != nil {
+		return nil, err
+	}
+	secure := tls.Client(tunnelSocket{conn}, t.relayTLS(func(id string, _ *x509.Certificate) bool { return id == serverID }))
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return secure, nil
+}
+
+// tunnelSocket keeps TLS from taking the death of the other proxy for the end of its data, as a cork.Conn does.
+type tunnelSocket struct{ net.Conn }
+
+func (s tunnelSocket) NetConn() net.Conn { return s.Conn }
+
+func (s tunnelSocket) Read(p []byte) (int, error) {
+	n, err := s.Conn.Read(p)
+	if errors.Is(err, io.EOF) {
+		err = cork.ErrTruncated
+	}
+	return n, err
 }
 
 // relayTLS returns the configuration for either end of a tunnel. accepts gets the peer's server ID and its server's
@@ -60,7 +85,7 @@ func (t *table) relayTLS(accepts func(id string, server *x509.Certificate) bool)
 
 // serveRelay serves tunnels until ln is closed and ctx is done. A tunnel has a slot in handshakes until its peer is known, and
 // then one in workloads.
-func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fairShare[netip.Prefix], workloads *fairShare[string]) {
+func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fairshare.Slots[netip.Prefix], workloads *fairshare.Slots[string]) {
 	var tunnels sync.WaitGroup
 	defer tunnels.Wait()
 	for {
@@ -68,7 +93,7 @@ func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fai
 		if err != nil {
 			return
 		}
-		release := handshakes.admit(clientOf(conn), func() { _ = conn.Close() })
+		release := handshakes.Admit(clientOf(conn), func() { _ = conn.Close() })
 		tunnels.Go(func() {
 			secure, err := p.acceptRelay(ctx, conn)
 			if release(); err != nil {
@@ -78,7 +103,7 @@ func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fai
 			}
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			p.tunnel(func(t network.Target) { context.AfterFunc(ctx, workloads.admit(t.MachineID, cancel)) }).ServeTunnel(ctx, secure)
+			p.tunnel(func(t network.Target) { context.AfterFunc(ctx, workloads.Admit(t.MachineID, cancel)) }).ServeTunnel(ctx, secure)
 		})
 	}
 }
@@ -88,7 +113,7 @@ func (p *Proxy) acceptRelay(ctx context.Context, conn net.Conn) (net.Conn, error
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
 	t := p.table.Load()
-	secure := tls.Server(conn, t.relayTLS(func(id string, server *x509.Certificate) bool {
+	secure := tls.Server(tunnelSocket{conn}, t.relayTLS(func(id string, server *x509.Certificate) bool {
 		return t.Servers[id].Public && !pki.IsConfined(server)
 	}))
 	return secure, secure.HandshakeContext(ctx)
