@@ -39,17 +39,19 @@ func skipTimeWait(conn net.Conn) {
 
 // tcpSocket returns the TCP socket beneath a connection, or nil if there is none.
 func tcpSocket(conn net.Conn) *net.TCPConn {
+	tcp, _ := socketOf(conn).(*net.TCPConn)
+	return tcp
+}
+
+// socketOf removes the wrappers of a connection.
+func socketOf(conn net.Conn) net.Conn {
 	switch c := conn.(type) {
-	case *net.TCPConn:
-		return c
-	case *limitedConn:
-		return tcpSocket(c.Conn)
 	case *cork.Conn:
-		return tcpSocket(c.Conn)
+		return socketOf(c.Conn)
 	case *nonblock.Conn:
-		return tcpSocket(c.Conn)
-	case interface{ NetConn() net.Conn }: // TLS
-		return tcpSocket(c.NetConn())
+		return socketOf(c.Conn)
+	case interface{ NetConn() net.Conn }:
+		return socketOf(c.NetConn())
 	}
-	return nil
+	return conn
 }

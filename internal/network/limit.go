@@ -3,7 +3,8 @@ package network
 import (
 	"context"
 	"net"
-	"net/netip"
+
+	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/host/tcpmem"
@@ -11,17 +12,16 @@ import (
 
 // This file divides a server's connections for published ports among their users.
 
-// owner identifies a project, one of its ports, or a client of that port. The later fields are zero in the first two cases.
-type owner struct {
-	project string
-	port    Target
-	client  netip.Prefix
-}
+// flowsPerSecond limits the new UDP flows of a project on one server. One forged datagram can cost a TLS handshake.
+const flowsPerSecond = 500
+
+// slots has a slot for each connection, which counts for its project, its Target and its client.
+type slots = fairshare.Slots[any]
 
 // admit takes a slot until release is called. The returned context is canceled if the slot is lost.
-func admit(ctx context.Context, slots *fairshare.Slots[owner], o owner) (_ context.Context, release func()) {
+func admit(ctx context.Context, s *slots, project string, r request) (_ context.Context, release func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	free := slots.Admit(o, cancel, owner{project: o.project}, owner{project: o.project, port: o.port})
+	free := s.Admit(project, cancel, r.Target, fairshare.ClientOf(r.client))
 	return ctx, func() {
 		cancel()
 		free()
@@ -30,15 +30,20 @@ func admit(ctx context.Context, slots *fairshare.Slots[owner], o owner) (_ conte
 
 // admit takes a slot for a client's connection or flow.
 func (l *listener) admit(ctx context.Context, client net.Addr) (_ context.Context, release func()) {
-	l.mu.Lock()
-	pub := l.pubs[0]
-	l.mu.Unlock()
-	return admit(ctx, l.ports.accepted, owner{pub.Project, pub.Target, fairshare.ClientOf(addressOf(client))})
+	pub := l.first()
+	return admit(ctx, l.ports.accepted, pub.Project, request{pub.Target, addressOf(client)})
 }
 
-// admitTunnel takes a slot for another server's tunnel.
-func (p *Ports) admitTunnel(ctx context.Context, r request) (_ context.Context, release func()) {
-	return admit(ctx, p.tunnelled, owner{p.optionsOf(r.Target).project, r.Target, fairshare.ClientOf(r.client)})
+// allowFlow enforces flowsPerSecond.
+func (l *listener) allowFlow() bool {
+	limiter, _ := l.ports.newFlows.LoadOrStore(l.first().Project, rate.NewLimiter(flowsPerSecond, flowsPerSecond))
+	return limiter.(*rate.Limiter).Allow()
+}
+
+func (l *listener) first() Publication {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.pubs[0]
 }
 
 // countTunnel limits the kernel memory of either end of a tunnel. The data that a closed end still holds is not counted, but

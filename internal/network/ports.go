@@ -77,7 +77,7 @@ type Options struct {
 	Rate func(machineID string) uint64
 	// MaxConns limits concurrent connections. It applies separately to the client connections that
 	// this server accepts and to the tunnels that other servers open to this server. A further
-	// connection displaces one of the project, the port and the client that have the most.
+	// connection displaces one of the project, port or client that has the most.
 	MaxConns int
 	// Sockets limits the kernel memory of all TCP connections. The caller runs it.
 	Sockets *tcpmem.Budget
@@ -90,8 +90,10 @@ type Options struct {
 // Ports serves the published ports of one server.
 type Ports struct {
 	o                   Options
-	accepted, tunnelled *fairshare.Slots[owner]
+	accepted, tunnelled *slots
 	rates               rates
+	// newFlows maps a project to the *rate.Limiter for flowsPerSecond.
+	newFlows sync.Map
 	// addresses holds the host's addresses. Only Run uses it.
 	addresses []netip.Addr
 	// targets holds what the publications say of each guest's port.
@@ -123,8 +125,8 @@ func NewPorts(o Options) *Ports {
 	}
 	return &Ports{
 		o:          o,
-		accepted:   fairshare.New[owner](o.MaxConns),
-		tunnelled:  fairshare.New[owner](o.MaxConns),
+		accepted:   fairshare.New[any](o.MaxConns),
+		tunnelled:  fairshare.New[any](o.MaxConns),
 		rates:      rates{limit: o.Rate},
 		listeners:  map[portKey]*listener{},
 		maxSockets: socketLimit(),
@@ -418,9 +420,6 @@ func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net
 		_ = conn.Close()
 		return nil, err
 	}
-	if pub.Target.UDP {
-		return &packetStream{Conn: conn}, nil
-	}
 	return conn, nil
 }
 
@@ -460,7 +459,7 @@ func (p *Ports) serveTunnel(ctx context.Context, conn net.Conn) error {
 	if stop(); err != nil { // From here on, a close must not look like the end of the guest's data.
 		return err
 	}
-	ctx, release := p.admitTunnel(ctx, r)
+	ctx, release := admit(ctx, p.tunnelled, p.optionsOf(r.Target).project, r)
 	defer release()
 	guest, err := p.acceptTunnel(ctx, conn, r)
 	if err != nil {
@@ -469,7 +468,7 @@ func (p *Ports) serveTunnel(ctx context.Context, conn net.Conn) error {
 	p.countTunnel(conn)
 	tolerateOutages(conn, guest)
 	if r.UDP {
-		splicePackets(ctx, &packetStream{Conn: conn}, guest)
+		splicePackets(ctx, packetsOf(conn), packetsOf(guest))
 	} else {
 		splice.Join(ctx, conn, guest)
 	}

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/time/rate"
+	"golang.org/x/sys/unix"
 )
 
 // This file forwards UDP. Each client address gets its own flow to the machine, similar to a
@@ -26,14 +26,11 @@ const (
 	// flowQueueLen and flowQueueBytes limit the datagrams queued per flow. Further datagrams are
 	// dropped, as on any network.
 	flowQueueLen, flowQueueBytes = 64, maxDatagram
-	// flowsPerSecond limits the new flows of a port. One forged datagram can cost a TLS handshake.
-	flowsPerSecond = 500
 )
 
 // servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 	var flows sync.Map // It maps a client's netip.AddrPort to its *udpFlow.
-	newFlows := rate.NewLimiter(flowsPerSecond, flowsPerSecond)
 	buf := make([]byte, maxDatagram)
 	for {
 		n, address, err := conn.ReadFrom(buf)
@@ -46,11 +43,13 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		}
 		if s, ok := flows.Load(from.AddrPort()); ok {
 			s.(*udpFlow).enqueue(buf[:n])
-		} else if newFlows.Allow() {
+		} else if l.allowFlow() {
 			s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen)}
 			s.enqueue(buf[:n])
 			flows.Store(from.AddrPort(), s)
+			ctx, release := l.admit(ctx, from)
 			l.done.Go(func() {
+				defer release()
 				defer flows.Delete(from.AddrPort())
 				l.serveFlow(ctx, s)
 			})
@@ -60,15 +59,13 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 
 // serveFlow forwards a flow until it ends.
 func (l *listener) serveFlow(ctx context.Context, s *udpFlow) {
-	ctx, release := l.admit(ctx, s.address)
-	defer release()
 	ctx, guest, end := l.dialBackend(ctx, s.address)
 	if guest == nil {
 		return
 	}
 	defer end()
 	ctx, cancel := context.WithCancel(ctx)
-	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, guest)
+	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, packetsOf(guest))
 }
 
 // udpFlow is the state of one external client of a published port.
@@ -88,7 +85,22 @@ func (s *udpFlow) enqueue(datagram []byte) {
 	}
 }
 
-// flowConn adapts the client side of a flow to io.ReadWriteCloser.
+// packetConn is one end of a flow. Each Write transfers one datagram.
+type packetConn interface {
+	io.WriteCloser
+	// next waits for a datagram. It holds no buffer meanwhile, because most flows are idle.
+	next() ([]byte, error)
+}
+
+// packetsOf returns the datagrams of a UDP socket or of a tunnel.
+func packetsOf(conn net.Conn) packetConn {
+	if socket, ok := socketOf(conn).(*net.UDPConn); ok {
+		return packetSocket{conn, socket}
+	}
+	return packetStream{conn}
+}
+
+// flowConn is the client's end of a flow.
 type flowConn struct {
 	*udpFlow
 	ctx    context.Context
@@ -100,21 +112,21 @@ func (r *flowConn) Close() error {
 	return nil
 }
 
-func (r *flowConn) Read(b []byte) (int, error) {
+func (r *flowConn) next() ([]byte, error) {
 	select {
 	case packet := <-r.queue:
 		r.queuedBytes.Add(-int64(len(packet)))
-		return copy(b, packet), nil
+		return packet, nil
 	case <-r.ctx.Done():
-		return 0, r.ctx.Err()
+		return nil, r.ctx.Err()
 	}
 }
 
 func (r *flowConn) Write(b []byte) (int, error) { return r.conn.WriteTo(b, r.address) }
 
 // splicePackets copies datagrams in both directions until one direction fails, the flow times out,
-// or ctx is done. Each Read and Write transfers one datagram. It closes both ends.
-func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
+// or ctx is done. It closes both ends.
+func splicePackets(ctx context.Context, a, b packetConn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() {
@@ -123,16 +135,15 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 	})
 	idle := time.AfterFunc(flowIdleTimeout, cancel)
 	defer idle.Stop()
-	carry := func(to io.Writer, from io.Reader) {
+	carry := func(to, from packetConn) {
 		defer cancel()
-		buf := make([]byte, maxDatagram)
 		for {
-			n, err := from.Read(buf)
+			packet, err := from.next()
 			if err != nil {
 				return
 			}
 			idle.Reset(flowIdleTimeout)
-			if _, err := to.Write(buf[:n]); err != nil {
+			if _, err := to.Write(packet); err != nil {
 				return
 			}
 		}
@@ -143,26 +154,47 @@ func splicePackets(ctx context.Context, a, b io.ReadWriteCloser) {
 	back.Wait()
 }
 
+// packetSocket is a connection to a local guest, and the socket beneath it.
+type packetSocket struct {
+	net.Conn
+
+	socket *net.UDPConn
+}
+
+func (p packetSocket) next() ([]byte, error) {
+	raw, err := p.socket.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var size int
+	var peekErr error
+	err = raw.Read(func(fd uintptr) (done bool) {
+		size, _, peekErr = unix.Recvfrom(int(fd), nil, unix.MSG_PEEK|unix.MSG_TRUNC)
+		return !errors.Is(peekErr, unix.EAGAIN)
+	})
+	if err := errors.Join(err, peekErr); err != nil {
+		return nil, err
+	}
+	packet := make([]byte, size+1) // A read of no bytes would leave an empty datagram in the socket.
+	n, err := p.Read(packet)
+	return packet[:n], err
+}
+
 // packetStream frames datagrams on a stream, each prefixed by its length (2 bytes, big endian).
 type packetStream struct{ net.Conn }
 
-// Read reads one datagram, and discards any part that does not fit in b.
-func (p *packetStream) Read(b []byte) (int, error) {
+func (p packetStream) next() ([]byte, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(p.Conn, length[:]); err != nil {
-		return 0, err
+		return nil, err
 	}
-	n := int(binary.BigEndian.Uint16(length[:]))
-	fits := min(n, len(b))
-	if _, err := io.ReadFull(p.Conn, b[:fits]); err != nil {
-		return 0, err
-	}
-	_, err := io.CopyN(io.Discard, p.Conn, int64(n-fits))
-	return fits, err
+	packet := make([]byte, binary.BigEndian.Uint16(length[:]))
+	_, err := io.ReadFull(p.Conn, packet)
+	return packet, err
 }
 
 // Write writes one datagram.
-func (p *packetStream) Write(b []byte) (int, error) {
+func (p packetStream) Write(b []byte) (int, error) {
 	if len(b) > maxDatagram {
 		return 0, errors.New("datagram is too long")
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 )
 
 // Datagrams reach a local or remote guest with their boundaries intact, and replies reach the right
@@ -26,7 +27,7 @@ func TestUDPPort(t *testing.T) {
 				t.Errorf("TCP port: %q, %v", got, err)
 			}
 			var all sync.WaitGroup
-			for _, size := range []int{1, 1400, 40000} {
+			for _, size := range []int{0, 1, 1400, 40000} {
 				all.Go(func() {
 					if got := roundTripUDP(t, port, strings.Repeat("a", size)); got != strings.Repeat("A", size) {
 						t.Errorf("sent %d bytes, got %d back: %.20q", size, len(got), got)
@@ -53,6 +54,21 @@ func TestNewFlowsDisplaceOldOnes(t *testing.T) {
 	}
 }
 
+// More ports must not give a project more flows.
+func TestNewFlowsAreLimitedForEachProject(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, allowed := NewPorts(Options{}), map[string]int{}
+		for _, project := range []string{"shop", "shop", "other"} {
+			for l := (&listener{ports: p, pubs: []Publication{{Project: project}}}); l.allowFlow(); {
+				allowed[project]++
+			}
+		}
+		if allowed["shop"] != flowsPerSecond || allowed["other"] != flowsPerSecond {
+			t.Errorf("got %v, want %d flows each", allowed, flowsPerSecond)
+		}
+	})
+}
+
 func TestFlowQueueIsLimited(t *testing.T) {
 	for size, want := range map[int]int{1: flowQueueLen, flowQueueBytes / 4: 4, maxDatagram: 1} {
 		flow := &flowConn{udpFlow: &udpFlow{queue: make(chan []byte, flowQueueLen)}, ctx: t.Context()}
@@ -64,7 +80,7 @@ func TestFlowQueueIsLimited(t *testing.T) {
 				t.Errorf("%d datagrams of %d bytes are queued, want %d", len(flow.queue), size, want)
 			}
 			for len(flow.queue) > 0 {
-				_, _ = flow.Read(nil)
+				_, _ = flow.next()
 			}
 		}
 	}

@@ -19,22 +19,36 @@ func TestFairShare(t *testing.T) {
 		release()
 		release()
 	}
-	if len(f.slots) != 10 || len(f.held) != 10 {
-		t.Errorf("%d slots of %d clients remain, want 10", len(f.slots), len(f.held))
+	if len(f.all) != 10 || len(f.held) != 10 {
+		t.Errorf("%d slots of %d clients remain, want 10", len(f.all), len(f.held))
 	}
 }
 
-// A group cannot escape by spreading its slots over many clients.
-func TestSlotsAreTakenFromTheHeaviestGroup(t *testing.T) {
-	const limit, honest, hostile = 1000, -1, -2
-	f := New[int](limit)
-	for range 10 {
-		f.Admit(0, func() { t.Error("a modest group lost a slot") }, honest)
-	}
-	for client := range 20 * limit {
-		f.Admit(1+client, func() {}, hostile)
-	}
-	if f.Len() != limit {
-		t.Errorf("%d slots are in use, want %d", f.Len(), limit)
+func TestFloodsTakeOnlyTheirOwnSlots(t *testing.T) {
+	const limit, target = 4096, -1 // Projects are negative, and honest clients are positive.
+	for name, test := range map[string]struct {
+		addresses, projects int
+		// first is the first of the flooded projects.
+		first int
+	}{
+		"one address, one project":      {1, 1, target},
+		"one address, many projects":    {1, 100, target},
+		"many addresses, other project": {1 << 20, 1, target - 1},
+		"some addresses, some projects": {13, 16, target},
+	} {
+		f := New[int](limit)
+		for client := range 50 {
+			f.Admit(client, func() { t.Errorf("%s: a modest client lost its slot", name) }, target)
+		}
+		for i := range 5 * limit {
+			project := test.first // Every other slot keeps this project the heaviest.
+			if i%2 == 1 || i < limit {
+				project -= i / 2 % test.projects
+			}
+			f.Admit(100+i%test.addresses, func() {}, project)
+		}
+		if f.Len() != limit {
+			t.Errorf("%s: %d slots are in use, want %d", name, f.Len(), limit)
+		}
 	}
 }
