@@ -123,6 +123,7 @@ func (a *API) forward(
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
 			r.Out.Header.Set(callerHeader, string(who))
+			r.Out.Header.Del(forwarded) // The voter would take a client's mark for this server's.
 		},
 		Transport:     anyVoter{env.View, a.local.Peers()},
 		FlushInterval: -1,
