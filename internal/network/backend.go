@@ -11,7 +11,8 @@ import (
 
 const (
 	// backendWait is how long a new connection waits for a backend that is starting.
-	backendWait          = 5 * time.Second
+	backendWait = 5 * time.Second
+	// backendRetryInterval is the pause for each backend that a connection has tried, since each attempt can cost a TLS handshake.
 	backendRetryInterval = 100 * time.Millisecond
 )
 
@@ -25,10 +26,10 @@ func (l *listener) awaitBackend(ctx context.Context, client net.Addr) (_ context
 		if guest != nil {
 			return connCtx, guest, end
 		}
-		if wait = wait || l.anyStarting(); !wait || time.Now().After(deadline) {
+		if wait = wait || l.anyStarting(); !wait || !time.Now().Before(deadline) {
 			return nil, nil, nil
 		}
-		if backoff.Sleep(ctx, backendRetryInterval) != nil {
+		if backoff.Sleep(ctx, min(l.retryPause(), time.Until(deadline))) != nil {
 			return nil, nil, nil
 		}
 	}
@@ -38,4 +39,10 @@ func (l *listener) anyStarting() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.ContainsFunc(l.pubs, func(p Publication) bool { return p.Starting })
+}
+
+func (l *listener) retryPause() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Duration(len(l.pubs)) * backendRetryInterval
 }

@@ -133,6 +133,10 @@ func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusRequestURITooLong)
 		return
 	}
+	if len(r.Header) > maxHeaderFields {
+		w.WriteHeader(http.StatusRequestHeaderFieldsTooLarge)
+		return
+	}
 	var ambiguous bool
 	if s := t.site(hostOf(r)); s != nil {
 		x.route, ambiguous = s.match(r.URL.Path)

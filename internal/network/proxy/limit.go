@@ -20,8 +20,11 @@ const (
 	// maxGRPCConnections applies to the connections to backends. A hostile one can cost 250 KiB.
 	maxGRPCConnections = 2048
 	// maxTunnels applies to a relay, and includes idle connections.
-	maxTunnels     = 16384
-	maxHeaderBytes = 64 << 10
+	maxTunnels = 16384
+	// safeTunnels take less than half of maxLiveBytes, because no peer can make a tunnel cost more than about 120 KiB.
+	safeTunnels = 4096
+	// maxHeaderBytes of short fields would take 2 MiB for as long as the request lasts, without maxHeaderFields.
+	maxHeaderBytes, maxHeaderFields = 64 << 10, 500
 	// maxLiveBytes limits the heap that is in use. The limits above do not, because a hostile connection can cost 2 MiB.
 	maxLiveBytes = 1 << 30
 	// memoryInterval is the time between two comparisons with maxLiveBytes.
@@ -37,20 +40,26 @@ const (
 
 // evictable is a fairshare.Slots with any kind of client.
 type evictable interface {
+	Len() int
 	Heaviest() (held int, evict func())
 }
 
 // limitMemory closes connections while the live heap exceeds limit: first those of the backends that a write is waiting for,
-// and then those of the clients or workloads with the most slots in any of the other shares. It returns when ctx is done.
-func limitMemory(ctx context.Context, limit uint64, writers *fairshare.Slots[Backend], others ...evictable) {
+// then the tunnels beyond safeTunnels, and then those of the owners with the most slots in any of the other shares. It
+// returns when ctx is done.
+func limitMemory(ctx context.Context, limit uint64, writers, tunnels evictable, others ...evictable) {
 	for backoff.Sleep(ctx, memoryInterval) == nil {
 		excess := excessBytes(limit)
 		if excess > 0 && evictHeaviest(writers.Len(), writers) > 0 {
 			_ = backoff.Sleep(ctx, memoryInterval) // The blocked calls need a moment to end.
 			excess = excessBytes(limit)
 		}
-		if excess > 0 {
-			evictHeaviest(1+int(excess>>21), others...) // Each eviction may free 2 MiB.
+		switch n := 1 + int(excess>>21); { // Each eviction may free 2 MiB.
+		case excess == 0:
+		case tunnels.Len() > safeTunnels:
+			evictHeaviest(min(n, tunnels.Len()-safeTunnels), tunnels)
+		default:
+			evictHeaviest(n, others...)
 		}
 	}
 }

@@ -25,7 +25,11 @@ import (
 func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	runtime.GC()
 	limit := liveBytes() + 64<<20
-	quiet, flooded := fairshare.New[netip.Prefix](maxConnections), fairshare.New[string](maxTunnels)
+	tunnels := fairshare.New[string](maxTunnels)
+	for range safeTunnels + 10 {
+		tunnels.Admit("busy workload", func() {})
+	}
+	quiet, flooded := fairshare.New[netip.Prefix](maxConnections), fairshare.New[string](maxGRPCConnections)
 	quiet.Admit(netip.MustParsePrefix("192.0.2.1/32"), func() { t.Error("a modest client was disconnected") })
 	for range 128 {
 		var header atomic.Pointer[[1 << 20]byte]
@@ -36,12 +40,25 @@ func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	var limiting sync.WaitGroup
 	defer limiting.Wait()
 	defer cancel()
-	limiting.Go(func() { limitMemory(ctx, limit, fairshare.New[Backend](1), quiet, flooded) })
+	limiting.Go(func() { limitMemory(ctx, limit, fairshare.New[Backend](1), tunnels, quiet, flooded) })
 	for runtime.GC(); liveBytes() > limit; time.Sleep(memoryInterval) {
 		if ctx.Err() != nil {
 			t.Fatalf("%d MiB are in use, want at most %d", liveBytes()>>20, limit>>20)
 		}
 	}
+	if tunnels.Len() != safeTunnels {
+		t.Errorf("%d tunnels remain, want %d", tunnels.Len(), safeTunnels)
+	}
+}
+
+func TestHeaderFieldsAreLimited(t *testing.T) {
+	w := newWorld(t)
+	w.route(Route{Backends: []Backend{w.backend(says("hello"))}})
+	var header []string
+	for i := range maxHeaderFields + 1 {
+		header = append(header, fmt.Sprint("F", i), "x")
+	}
+	w.expect("431", "GET", "/", nil, header...)
 }
 
 func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
@@ -56,7 +73,7 @@ func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
 	defer cancel()
 	conn := must(newBackend(Backend{}, d, make(dialSlots, maxDials)).http2.DialContext(withExchange(ctx), "", ""))
 	defer context.AfterFunc(ctx, func() { _ = far.Close() })()
-	limiting.Go(func() { limitMemory(ctx, limit, d.writers) })
+	limiting.Go(func() { limitMemory(ctx, limit, d.writers, fairshare.New[string](1)) })
 	if _, err := conn.Write(make([]byte, 256<<20)); err == nil || ctx.Err() != nil {
 		t.Errorf("the write ended with %v, and the test with %v", err, ctx.Err())
 	}

@@ -101,7 +101,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	plainConns, secureConns := fairshare.New[netip.Prefix](maxConnections), fairshare.New[netip.Prefix](maxConnections)
 	handshakes, tunnels := fairshare.New[netip.Prefix](maxConnections), fairshare.New[string](maxTunnels)
 	background.Go(func() {
-		limitMemory(ctx, maxLiveBytes, p.dialer.writers, plainConns, secureConns, p.requests, p.dialer.grpc, handshakes, tunnels)
+		limitMemory(ctx, maxLiveBytes, p.dialer.writers, tunnels, plainConns, secureConns, p.requests, p.dialer.grpc, handshakes)
 	})
 	if l.Relay != nil {
 		defer l.Relay.Close()
