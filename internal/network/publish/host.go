@@ -104,6 +104,8 @@ func makeTransparent(_, _ string, c syscall.RawConn) error {
 	controlErr := c.Control(func(fd uintptr) {
 		err = errors.Join(
 			unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1), // also applies to IPv6 sockets
+			// A port that bind chooses would be lost to every other connection of the host, until the end of TIME_WAIT.
+			unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1),
 			unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, layout.MarkTransparent))
 	})
 	return errors.Join(controlErr, err)
