@@ -21,6 +21,9 @@ const (
 	maxAPIBytes       = 256 << 20
 )
 
+// revokedClients stands for the user of every revoked certificate, whose holder must not use up the limits of the real user.
+const revokedClients = "revoked"
+
 // newAPIServer returns the HTTP server of the API port.
 func (s *server) newAPIServer(handler http.Handler) *http.Server {
 	api := newHTTPServer(rpc.ForTLS(handler, s.identify), s.Log)
@@ -42,6 +45,8 @@ func (s *server) limitedPeer(state tls.ConnectionState) (callerID string, limite
 		return id.ID, true
 	case id.Kind == pki.KindServer:
 		return id.ID, dataport.Limited(env.View.State(), id.ID)
+	case env.View.State().Clients.Get(id.Serial).GetRevoked() != nil:
+		return revokedClients, true
 	default:
 		return cmp.Or(env.View.State().Clients.Get(id.Serial).GetUserId(), id.ID), true
 	}

@@ -91,17 +91,17 @@ func pendingOf(conn net.Conn) *PendingConn {
 	return pending
 }
 
-// connState counts a connection against the peer's connection limit when the connection first
-// becomes active. That happens after the TLS handshake.
+// connState counts a connection against the peer's connection limit when the connection becomes active. That happens after the
+// TLS handshake, and after each idle period, during which the certificate may have been revoked.
 func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
-	if state == http.StateClosed || state == http.StateHijacked {
-		if id, ok := h.counted.LoadAndDelete(conn); ok {
-			h.connections.Release(id.(string), 1)
-		}
+	if state == http.StateIdle {
 		return
 	}
+	if id, ok := h.counted.LoadAndDelete(conn); ok {
+		h.connections.Release(id.(string), 1)
+	}
 	secure, ok := conn.(*tls.Conn)
-	if _, counted := h.counted.Load(conn); !ok || counted || state != http.StateActive {
+	if !ok || state != http.StateActive {
 		return
 	}
 	if pending := pendingOf(conn); pending != nil && len(secure.ConnectionState().VerifiedChains) > 0 {
