@@ -17,6 +17,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/host/h2conn"
 	"github.com/argon-cluster/argon/internal/host/splice"
 )
@@ -128,7 +129,7 @@ func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(context.WithValue(r.Context(), exchangeKey{}, x))
 	defer cancel()
 	x.cancel, x.done = cancel, ctx.Done()
-	defer h2conn.AfterResponse(r, p.requests.Admit(clientOf(conn), x.abort))
+	defer h2conn.AfterResponse(r, p.requests.Admit(fairshare.ClientOf(x.client), x.abort))
 	if len(r.URL.Path) > maxPathBytes {
 		w.WriteHeader(http.StatusRequestURITooLong)
 		return

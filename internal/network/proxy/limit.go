@@ -103,6 +103,7 @@ func evictHeaviest(n int, shares ...evictable) int {
 type fairListener struct {
 	net.Listener
 
+	proxy *Proxy
 	share *fairshare.Slots[netip.Prefix]
 }
 
@@ -111,7 +112,7 @@ func (l fairListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &admittedConn{conn, l.share.Admit(clientOf(conn), func() { _ = conn.Close() })}, nil
+	return &admittedConn{conn, l.share.Admit(l.proxy.clientOf(conn), func() { _ = conn.Close() })}, nil
 }
 
 type admittedConn struct {
@@ -133,4 +134,7 @@ func peerOf(conn net.Conn) netip.Addr {
 	return peer.AddrPort().Addr().Unmap()
 }
 
-func clientOf(conn net.Conn) netip.Prefix { return fairshare.ClientOf(peerOf(conn)) }
+// clientOf returns the owner of a connection's slots. A workload can have over a hundred addresses, so it counts as its server.
+func (p *Proxy) clientOf(conn net.Conn) netip.Prefix {
+	return fairshare.ClientOf(p.table.Load().clientAddress(peerOf(conn)))
+}

@@ -51,6 +51,23 @@ func TestMemoryIsTakenFromTheHeaviestClient(t *testing.T) {
 	}
 }
 
+func TestAddressesOfWorkloadsShareTheirSlots(t *testing.T) {
+	p := &Proxy{}
+	p.table.Store(&table{Config: Config{
+		WorkloadSubnets: []netip.Prefix{netip.MustParsePrefix("127.0.1.0/24")}, Address: netip.MustParseAddr("198.51.100.1"),
+	}})
+	ln := fairListener{listen(), p, fairshare.New[netip.Prefix](maxConnections)}
+	defer ln.Close()
+	for i := range byte(3) {
+		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, 1+i)}}
+		defer must(d.Dial("tcp", ln.Addr().String())).Close()
+		defer must(ln.Accept()).Close()
+	}
+	if held, _ := ln.share.Heaviest(); held != 3 {
+		t.Errorf("the workloads have %d slots together, want 3", held)
+	}
+}
+
 func TestHeaderFieldsAreLimited(t *testing.T) {
 	w := newWorld(t)
 	w.route(Route{Backends: []Backend{w.backend(says("hello"))}})

@@ -110,12 +110,12 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	if l.HTTP != nil {
 		plain := p.newServer(lingering, http.HandlerFunc(p.servePlain))
 		plain.ReadTimeout, plain.WriteTimeout = headerTimeout, headerTimeout
-		servers.Go(func() { serve(ctx, plain, fairListener{p.sockets.Listener(l.HTTP), plainConns}) })
+		servers.Go(func() { serve(ctx, plain, fairListener{p.sockets.Listener(l.HTTP), p, plainConns}) })
 	}
 	if l.HTTPS != nil {
 		secure := p.newServer(lingering, http.HandlerFunc(p.serveSecure))
 		h2conn.Gate(secure)
-		ln := tls.NewListener(fairListener{p.sockets.Listener(l.HTTPS), secureConns}, p.publicTLS())
+		ln := tls.NewListener(fairListener{p.sockets.Listener(l.HTTPS), p, secureConns}, p.publicTLS())
 		servers.Go(func() { serve(ctx, secure, ln) })
 	}
 	if l.Control != nil {

@@ -93,7 +93,7 @@ func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fai
 		if err != nil {
 			return
 		}
-		release := handshakes.Admit(clientOf(conn), func() { _ = conn.Close() })
+		release := handshakes.Admit(p.clientOf(conn), func() { _ = conn.Close() })
 		tunnels.Go(func() {
 			secure, err := p.acceptRelay(ctx, conn)
 			if release(); err != nil {
