@@ -36,7 +36,7 @@ func (s *server) newAPIServer(handler http.Handler) *http.Server {
 	return api
 }
 
-func (s *server) limitedPeer(state tls.ConnectionState) (callerID string, limited bool) {
+func (s *server) limitedPeer(state tls.ConnectionState, header http.Header) (callerID string, limited bool) {
 	id, err := pki.PeerIdentity(state)
 	switch env := s.Env(); {
 	case err != nil:
@@ -44,7 +44,8 @@ func (s *server) limitedPeer(state tls.ConnectionState) (callerID string, limite
 	case env == nil || env.View.State() == nil:
 		return id.ID, true
 	case id.Kind == pki.KindServer:
-		return id.ID, dataport.Limited(env.View.State(), id.ID)
+		// The clients of a server must not be able to cut it off from the catalog.
+		return id.ID + rpc.ForwardedFor(header), dataport.Limited(env.View.State(), id.ID)
 	case env.View.State().Clients.Get(id.Serial).GetRevoked() != nil:
 		return revokedClients, true
 	default:

@@ -124,6 +124,7 @@ func (a *API) forward(
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
 			r.Out.Header.Set(callerHeader, string(who))
 			r.Out.Header.Del(forwarded) // The voter would take a client's mark for this server's.
+			r.Out.Header.Del("Expect")  // The transport would stop reading for all calls while it writes the 100 to this client.
 		},
 		Transport:     anyVoter{env.View, a.local.Peers()},
 		FlushInterval: -1,
@@ -169,6 +170,17 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 	return nil, err
+}
+
+// ForwardedFor returns "user" or "anonymous" for a call that a server forwards, and "" for its own call.
+func ForwardedFor(header http.Header) string {
+	switch c, _ := originalCaller(resource.Caller{Kind: resource.Server}, header.Get(callerHeader)); c.Kind { // ForTLS reports the error.
+	case resource.Server:
+		return ""
+	case resource.Anonymous:
+		return "anonymous"
+	}
+	return "user"
 }
 
 // originalCaller returns the caller of a call that a server has forwarded, or c if the call was not

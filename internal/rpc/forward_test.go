@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"encoding/json"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -97,6 +98,36 @@ func TestCallsThroughAVoter(t *testing.T) {
 	_, err = client.List[*argonv1.Volume](t.Context(), part.client, "", nil)
 	if connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("ListVolumes without a voter: %v, want Unavailable", err)
+	}
+}
+
+func TestForwardingDropsHarmfulHeaders(t *testing.T) {
+	w := newFixture(t)
+	w.server("A", func(s *argonv1.Server) { s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER })
+	w.must(w.view.Sync(t.Context()))
+	w.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // This sends the 100, if the request expects it.
+		if r.Header.Get(forwarded) != "" || ForwardedFor(r.Header) != "user" {
+			t.Errorf("the voter got the header %v", r.Header)
+		}
+	}))
+	w.setPeers(onePeer{"A", w.listener})
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader("{}"))
+	r.Header.Set(forwarded, "B")
+	r.Header.Set("Expect", "100-continue")
+	New(w.local, w.env.Log).forward(informationless{httptest.NewRecorder(), t}, r, w.env, resource.Caller{Kind: resource.Admin},
+		func(_ http.ResponseWriter, _ *http.Request, err error) { t.Error(err) })
+}
+
+// informationless fails the test if it gets an informational response.
+type informationless struct {
+	http.ResponseWriter
+	t *testing.T
+}
+
+func (w informationless) WriteHeader(status int) {
+	if status < http.StatusOK {
+		w.t.Errorf("the transport has passed on the status %d", status)
 	}
 }
 

@@ -79,7 +79,7 @@ func TestWebSocketCallCountsTowardItsCertificate(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveWebSocket(w, r, hoard) }))
 	(&peerlimit.HTTP{
 		Limits: peerlimit.Limits{Connections: 1, Requests: 2, Bytes: limit}, BodyCost: func(n int) int { return n },
-		Limited: func(tls.ConnectionState) (string, bool) { return "user", true },
+		Limited: func(tls.ConnectionState, http.Header) (string, bool) { return "user", true },
 	}).Apply(server.Config)
 	server.StartTLS()
 	defer server.Close()

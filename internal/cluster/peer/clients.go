@@ -75,7 +75,9 @@ type peerClient struct {
 	url string
 	// alternate is the host:port of the API at the data address, or empty.
 	alternate string
-	http      *http.Client
+	// http makes this server's own calls, and relay those of users. A client that stalls can use up the flow control window
+	// of an HTTP/2 connection, which must not stop the catalog's stream.
+	http, relay *http.Client
 }
 
 // api returns the client for a server's API, creating it if necessary.
@@ -104,15 +106,18 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 		defer cancel()
 		return p.paths.Dial(ctx, address, alternate)
 	}
-	c := &peerClient{url: at, alternate: alternate, http: httpClient(client.WithCancellation(&http.Transport{
-		DialContext:            dial,
-		TLSClientConfig:        p.config(serverID),
-		TLSHandshakeTimeout:    HandshakeTimeout,
-		IdleConnTimeout:        IdleTimeout,
-		Protocols:              &protocols,
-		MaxResponseHeaderBytes: maxPeerHeader,
-		HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
-	}))}
+	newClient := func() *http.Client {
+		return httpClient(client.WithCancellation(&http.Transport{
+			DialContext:            dial,
+			TLSClientConfig:        p.config(serverID),
+			TLSHandshakeTimeout:    HandshakeTimeout,
+			IdleConnTimeout:        IdleTimeout,
+			Protocols:              &protocols,
+			MaxResponseHeaderBytes: maxPeerHeader,
+			HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
+		}))
+	}
+	c := &peerClient{url: at, alternate: alternate, http: newClient(), relay: newClient()}
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}
 	}
@@ -127,7 +132,7 @@ func (p *Clients) API(serverID string) (*url.URL, http.RoundTripper, error) {
 		return nil, nil, err
 	}
 	base, err := url.Parse(c.url)
-	return base, c.http.Transport, err
+	return base, c.relay.Transport, err
 }
 
 // Follow opens a stream of catalog changes from the given server. See catalog.Source.
@@ -170,12 +175,19 @@ func httpClient(transport http.RoundTripper) *http.Client {
 
 // Peer returns a client for the calls that only servers make.
 func (p *Clients) Peer(serverID string) (peerv1connect.PeerServiceClient, error) {
-	return Service(p, serverID, peerv1connect.NewPeerServiceClient)
+	c, err := p.api(serverID)
+	if err != nil {
+		return nil, err
+	}
+	return c.peer(), nil
 }
 
 // PeerAt is like Peer, for a server whose record the caller has.
 func (p *Clients) PeerAt(s *argonv1.Server) peerv1connect.PeerServiceClient {
-	c := p.apiOf(s)
+	return p.apiOf(s).peer()
+}
+
+func (c *peerClient) peer() peerv1connect.PeerServiceClient {
 	return peerv1connect.NewPeerServiceClient(c.http, c.url, limitResponses())
 }
 
@@ -234,5 +246,6 @@ func (p *Clients) Close() {
 	defer p.mu.Unlock()
 	for _, c := range p.clients {
 		c.http.CloseIdleConnections()
+		c.relay.CloseIdleConnections()
 	}
 }

@@ -50,6 +50,18 @@ func TestPeersLimitResponses(t *testing.T) {
 	}
 }
 
+func TestCallsForUsersHaveTheirOwnConnection(t *testing.T) {
+	sources := make(chan string, 2)
+	p := peersOf(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { sources <- r.RemoteAddr }))
+	own, _ := p.Peer("s")
+	relayed, _ := Service(p, "s", argonv1connect.NewServerServiceClient)
+	_, _ = own.FetchSecretKey(t.Context(), &peerv1.FetchSecretKeyRequest{})
+	_, _ = relayed.ListServers(t.Context(), &argonv1.ListServersRequest{})
+	if first := <-sources; first == <-sources {
+		t.Errorf("both calls came from %s", first)
+	}
+}
+
 func TestPeersLimitTheElementsOfResponses(t *testing.T) {
 	p := peersOf(t, connect.NewUnaryHandlerSimple("/",
 		func(context.Context, *peerv1.ReadAccessLogRequest) (*peerv1.ReadAccessLogResponse, error) {

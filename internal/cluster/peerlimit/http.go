@@ -18,7 +18,8 @@ type HTTP struct {
 	// BodyCost returns the memory that a handler may need once it has read n bytes of a request's body. It must not decrease.
 	BodyCost func(n int) int
 	// Limited returns the ID of the server or the user that has a connection's certificate, and whether the limits apply to it.
-	Limited func(tls.ConnectionState) (peerID string, limited bool)
+	// It gets the header of a request, and nil for the connection itself.
+	Limited func(tls.ConnectionState, http.Header) (peerID string, limited bool)
 
 	usage
 	counted sync.Map // net.Conn to peer ID
@@ -107,7 +108,7 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 	if pending := pendingOf(conn); pending != nil && len(secure.ConnectionState().VerifiedChains) > 0 {
 		pending.Authenticated()
 	}
-	id, limited := h.Limited(secure.ConnectionState())
+	id, limited := h.Limited(secure.ConnectionState(), nil)
 	if !limited {
 		return
 	}
@@ -119,7 +120,7 @@ func (h *HTTP) connState(conn net.Conn, state http.ConnState) {
 }
 
 func (h *HTTP) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	id, limited := h.Limited(*r.TLS)
+	id, limited := h.Limited(*r.TLS, r.Header)
 	if limited {
 		o := originOf(r)
 		o.peerID = id

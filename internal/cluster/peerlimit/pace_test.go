@@ -2,7 +2,6 @@ package peerlimit
 
 import (
 	"context"
-	"crypto/tls"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -21,7 +20,7 @@ func TestOnlyUnauthenticatedRequestsArePaced(t *testing.T) {
 		"with a token":    {func(w http.ResponseWriter, r *http.Request) { ServeUser(nothing, w, r, "user") }, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			port := &HTTP{Limits: Limits{Requests: 1, Bytes: 1 << 20}, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}
+			port := &HTTP{Limits: Limits{Requests: 1, Bytes: 1 << 20}, Limited: noCertificate}
 			conn := NewPending(8).Track(&fakeConn{address: "192.0.2.1"})
 			ctx, began := context.WithValue(t.Context(), originKey{}, origin{port: port, pending: conn}), time.Now()
 			for range turns * requestsPerTurn {

@@ -28,6 +28,8 @@ var testLimits = Limits{Connections: 2, Requests: 4, Bytes: 1 << 20}
 // name (SNI) to identify a peer. Only the ID "voter" has no limits.
 func clientTLS(id string) *tls.Config { return &tls.Config{ServerName: id, InsecureSkipVerify: true} }
 
+func noCertificate(tls.ConnectionState, http.Header) (string, bool) { return "", false }
+
 func payload(n int) *wrapperspb.BytesValue { return wrapperspb.Bytes(make([]byte, n)) }
 
 func must(t *testing.T, err error) {
@@ -169,9 +171,10 @@ func TestHTTPLimits(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}))
-	limits := &HTTP{Limits: testLimits, BodyCost: func(n int) int { return min(n, 600<<10) }, Limited: func(s tls.ConnectionState) (string, bool) {
+	limits := &HTTP{Limits: testLimits, BodyCost: func(n int) int { return min(n, 600<<10) }}
+	limits.Limited = func(s tls.ConnectionState, _ http.Header) (string, bool) {
 		return s.ServerName, s.ServerName != "voter"
-	}}
+	}
 	limits.Apply(s.Config)
 	s.EnableHTTP2 = true
 	s.StartTLS()
@@ -224,7 +227,7 @@ func TestUnfinishedBodiesOfAUserAreLimited(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { ServeUser(hold, w, r, r.URL.Path) }))
 	(&HTTP{
 		Limits: testLimits, BodyCost: func(n int) int { return 100 * n },
-		Limited: func(tls.ConnectionState) (string, bool) { return "", false },
+		Limited: noCertificate,
 	}).Apply(s.Config)
 	s.EnableHTTP2 = true
 	s.StartTLS()

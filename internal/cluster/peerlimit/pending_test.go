@@ -158,7 +158,7 @@ func TestStalledHTTPRequestsAreCounted(t *testing.T) {
 			mux.HandleFunc("/token", func(w http.ResponseWriter, r *http.Request) { ServeUser(short, w, r, "user") })
 			s := httptest.NewUnstartedServer(mux)
 			s.Listener, s.EnableHTTP2 = NewPending(capacity).Listener(s.Listener), true
-			(&HTTP{Limits: limits, Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+			(&HTTP{Limits: limits, Limited: noCertificate}).Apply(s.Config)
 			s.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool}
 			s.StartTLS()
 			t.Cleanup(s.Close)
@@ -178,7 +178,7 @@ func TestHTTP1RequestsCountOnlyUntilTheyEnd(t *testing.T) {
 	const capacity = 8
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	s.Listener = NewPending(capacity).Listener(s.Listener)
-	(&HTTP{Limited: func(tls.ConnectionState) (string, bool) { return "", false }}).Apply(s.Config)
+	(&HTTP{Limited: noCertificate}).Apply(s.Config)
 	s.StartTLS()
 	defer s.Close()
 	conn, err := tls.Dial("tcp", s.Listener.Addr().String(), &tls.Config{InsecureSkipVerify: true})
@@ -256,7 +256,7 @@ func TestAnonymousBodiesCountAtTheirCost(t *testing.T) {
 	s.Listener = NewPending(capacity).Listener(s.Listener)
 	(&HTTP{
 		BodyCost: func(n int) int { return n * ConnectionBytes },
-		Limited:  func(tls.ConnectionState) (string, bool) { return "", false },
+		Limited:  noCertificate,
 	}).Apply(s.Config)
 	s.StartTLS()
 	defer s.Close()
