@@ -25,20 +25,3 @@ func ParseCursor(text string) (c Cursor, err error) {
 
 // String encodes the cursor.
 func (c Cursor) String() string { return fmt.Sprintf("%d:%d", c.inode, c.offset) }
-
-// line is a log line, without its newline, and the position after it.
-type line struct {
-	text string
-	end  Cursor
-}
-
-// after returns the lines that follow c, or all lines if log rotation has deleted the file that c
-// points into.
-func after(lines []line, c Cursor) []line {
-	for i, l := range lines {
-		if l.end == c {
-			return lines[i+1:]
-		}
-	}
-	return lines
-}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -128,5 +129,53 @@ func TestFollow(t *testing.T) {
 	enough := errors.New("enough")
 	if err := Read(t.Context(), dir, Query{Follow: true}, func(string) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestSlowReaderHoldsLittleMemory(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, current), bytes.Repeat([]byte("a short line\n"), MaxBytes/16), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	before := heap()
+	_ = Read(t.Context(), dir, Query{}, func(string) error {
+		if held := heap() - before; held > MaxBytes/8 {
+			t.Errorf("the reader holds %d KiB", held>>10)
+		}
+		return io.ErrClosedPipe
+	})
+}
+
+func TestQueries(t *testing.T) {
+	dir, long := t.TempDir(), strings.Repeat("x", maxLine)
+	for name, text := range map[string]string{previous: "a\nb\n", current: long + "c\n\nunfinished"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	all, positions := []string{"a", "b", long, "c", ""}, []Cursor{{}}
+	err := ReadWithCursors(t.Context(), dir, Query{}, func(Cursor) error { return nil }, func(_ string, end Cursor) error {
+		positions = append(positions, end)
+		return nil
+	})
+	if err != nil || len(positions) != len(all)+1 {
+		t.Fatalf("got %v and %v", positions, err)
+	}
+	for skipped, after := range positions {
+		for n := range len(all) + 2 {
+			want := all[skipped:]
+			if n > 0 {
+				want = want[max(0, len(want)-n):]
+			}
+			if got := lines(t, dir, Query{After: after, Lines: n}); !slices.Equal(got, want) {
+				t.Errorf("the last %d lines after %d: got %.5q, want %.5q", n, skipped, got, want)
+			}
+		}
 	}
 }

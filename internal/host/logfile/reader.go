@@ -1,12 +1,13 @@
 package logfile
 
 import (
-	"bytes"
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,56 +44,60 @@ func Read(ctx context.Context, dir string, q Query, send func(line string) error
 // ReadWithCursors is like Read, but also provides cursors for Query.After. The onStart callback
 // receives the position before the first line. The send callback receives each line and the
 // position after that line.
+//
+// It holds only one line in memory, because send may wait for a slow client.
 func ReadWithCursors(ctx context.Context, dir string, q Query, onStart func(Cursor) error, send func(string, Cursor) error) error {
-	old, err := readLines(filepath.Join(dir, previous))
+	old, now := &file{path: filepath.Join(dir, previous)}, &file{path: filepath.Join(dir, current)}
+	defer old.close()
+	defer now.close()
+	if err := errors.Join(old.open(), now.open()); err != nil {
+		return err
+	}
+	skip, total, err := q.count(old, now)
 	if err != nil {
 		return err
 	}
-	t := &tail{path: filepath.Join(dir, current)}
-	defer t.close()
-	now, err := t.read()
-	if err != nil {
-		return err
-	}
-	all := append(old, now...)
-	lines := since(after(all, q.After), q.Since)
-	if q.Lines > 0 {
-		lines = lines[max(0, len(lines)-q.Lines):]
-	}
+	old.seek(0)
+	now.seek(0)
 	var start Cursor
-	if skipped := len(all) - len(lines); skipped > 0 {
-		start = all[skipped-1].end
+	if err := scan(skip, func(_ string, end Cursor) error { start = end; return nil }, old, now); err != nil {
+		return err
 	}
 	if err := onStart(start); err != nil {
 		return err
 	}
-	for {
-		for _, l := range lines {
-			if err := send(l.text, l.end); err != nil {
-				return err
-			}
-		}
-		if !q.Follow || backoff.Sleep(ctx, pollInterval) != nil {
-			return nil
-		}
-		if lines, err = t.read(); err != nil {
+	if err := scan(total-skip, send, old, now); err != nil {
+		return err
+	}
+	old.close()
+	for q.Follow && backoff.Sleep(ctx, pollInterval) == nil {
+		if err := now.follow(send); err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
-// since drops the lines that were logged before the given time. A line without a timestamp, such as
-// crash output, is treated as part of the preceding line.
-func since(lines []line, from time.Time) []line {
-	if from.IsZero() {
-		return lines
-	}
-	for i, l := range lines {
-		if at, ok := timeOf(l.text); ok && !at.Before(from) {
-			return lines[i:]
+// count returns the number of lines before those that q selects, and the number of all lines. If a rotation has deleted the file
+// of q.After, that cursor skips nothing. A line without a timestamp, such as crash output, belongs to the preceding line.
+func (q Query) count(files ...*file) (skip, total int, err error) {
+	tooOld := !q.Since.IsZero()
+	err = scan(math.MaxInt, func(text string, end Cursor) error {
+		total++
+		if end == q.After {
+			skip, tooOld = total, !q.Since.IsZero()
+		} else if tooOld {
+			at, ok := timeOf(text)
+			if tooOld = !ok || at.Before(q.Since); tooOld {
+				skip = total
+			}
 		}
+		return nil
+	}, files...)
+	if q.Lines > 0 {
+		skip = max(skip, total-q.Lines)
 	}
-	return nil
+	return skip, total, err
 }
 
 // timeOf parses the timestamp at the start of a line in slog's text format.
@@ -106,82 +111,103 @@ func timeOf(text string) (time.Time, bool) {
 	return at, err == nil
 }
 
-func readLines(path string) ([]line, error) {
-	t := &tail{path: path}
-	defer t.close()
-	return t.read()
+// scan passes on up to n further lines of the files.
+func scan(n int, send func(string, Cursor) error, files ...*file) error {
+	for _, f := range files {
+		for ; n > 0; n-- {
+			text, err := f.next()
+			if errors.Is(err, io.EOF) {
+				break
+			}
+			if err != nil {
+				return fmt.Errorf("read log: %w", err)
+			}
+			if err := send(text, f.end); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
-// tail reads a growing file and switches to the new file after a rotation.
-type tail struct {
+// file reads a log file, which may be missing or still grow.
+type file struct {
 	path string
-	f    *os.File
-	rest []byte // incomplete last line
-	// end is the position after the last byte read.
+	// f is nil while the file is not open.
+	f      *os.File
+	buffer *bufio.Reader
+	// end is the position after the last line that was read.
 	end Cursor
 }
 
-func (t *tail) close() {
-	if t.f != nil {
-		_ = t.f.Close()
-		t.f = nil
+func (f *file) open() error {
+	opened, err := os.Open(f.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("read log: %w", err)
+	}
+	f.f, f.buffer = opened, bufio.NewReaderSize(nil, maxLine)
+	var about syscall.Stat_t
+	if err := syscall.Fstat(int(opened.Fd()), &about); err != nil {
+		return fmt.Errorf("read log: %w", err)
+	}
+	f.end.inode = about.Ino
+	f.seek(0)
+	return nil
+}
+
+func (f *file) close() {
+	if f.f != nil {
+		_ = f.f.Close()
+		f.f, f.buffer = nil, nil
 	}
 }
 
-// read returns the lines appended since the previous call.
-func (t *tail) read() ([]line, error) {
-	var lines []line
+func (f *file) seek(offset int64) {
+	if f.f != nil {
+		f.end.offset = offset
+		f.buffer.Reset(io.NewSectionReader(f.f, offset, math.MaxInt64-offset))
+	}
+}
+
+// next returns the next complete line without its newline, or io.EOF if there is none yet.
+func (f *file) next() (string, error) {
+	if f.f == nil {
+		return "", io.EOF
+	}
+	text, err := f.buffer.ReadSlice('\n')
+	if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+		f.seek(f.end.offset) // The line may be completed later.
+		return "", err
+	}
+	f.end.offset += int64(len(text))
+	return strings.TrimSuffix(string(text), "\n"), nil
+}
+
+// follow passes on the new lines, and switches to the new file after a rotation.
+func (f *file) follow(send func(string, Cursor) error) error {
 	for {
-		if t.f == nil {
-			f, err := os.Open(t.path)
-			if errors.Is(err, fs.ErrNotExist) {
-				return lines, nil
+		if f.f == nil {
+			if err := f.open(); err != nil || f.f == nil {
+				return err
 			}
-			if err != nil {
-				return nil, fmt.Errorf("read log: %w", err)
-			}
-			t.f = f
-			var about syscall.Stat_t
-			if err := syscall.Fstat(int(f.Fd()), &about); err != nil {
-				return nil, fmt.Errorf("read log: %w", err)
-			}
-			t.end = Cursor{inode: about.Ino}
 		}
-		rotated := t.isRotated() // Check before reading so that writes just before the rotation are not lost.
-		data, err := io.ReadAll(t.f)
-		if err != nil {
-			return nil, fmt.Errorf("read log: %w", err)
+		rotated := f.isRotated() // Check before reading so that writes just before the rotation are not lost.
+		if err := scan(math.MaxInt, send, f); err != nil || !rotated {
+			return err
 		}
-		lines = append(lines, t.split(data)...)
-		if !rotated {
-			return lines, nil
-		}
-		t.close()
+		f.close()
 	}
 }
 
-// isRotated reports whether the open file is no longer the current log file.
-func (t *tail) isRotated() bool {
-	ours, err := t.f.Stat()
+// isRotated reports whether the open file is no longer the one at its path.
+func (f *file) isRotated() bool {
+	ours, err := f.f.Stat()
 	if err != nil {
 		return false
 	}
-	now, err := os.Stat(t.path)
+	now, err := os.Stat(f.path)
 	return errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(ours, now)
-}
-
-func (t *tail) split(data []byte) []line {
-	var lines []line
-	t.rest = append(t.rest, data...)
-	t.end.offset += int64(len(data))
-	for {
-		text, rest, ends := bytes.Cut(t.rest, []byte("\n"))
-		if !ends && len(t.rest) < maxLine {
-			return lines
-		}
-		if len(text) > maxLine {
-			text, rest = t.rest[:maxLine], t.rest[maxLine:]
-		}
-		lines, t.rest = append(lines, line{string(text), Cursor{t.end.inode, t.end.offset - int64(len(rest))}}), rest
-	}
 }
