@@ -54,7 +54,10 @@ func (h *HTTP) Apply(s *http.Server) {
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, originKey{}, origin{port: h, pending: pendingOf(conn)})
 	}
-	h2conn.Gate(s)
+	h2conn.Gate(s, func(state tls.ConnectionState) bool {
+		_, limited := h.Limited(state, nil)
+		return !limited && len(state.VerifiedChains) > 0
+	})
 }
 
 // ServeUser serves a request within a user's limits. A handler calls it once a peer without a certificate has presented

@@ -19,13 +19,20 @@ import (
 // Package net/http answers some invalid requests itself, and keeps each of them in memory until the client accepts the answer. With
 // Gate, a connection has at most one request that has not reached the handler. [AfterResponse] covers the time after the handler.
 //
+// The optional function isRelay selects the trusted peers that send the requests of many clients over one connection. Their streams do
+// not share a flow control window, which one request whose body is not being read could use up.
+//
 //nolint:staticcheck // Before Go 1.27, net/http serves HTTP/2 over TLS only on a *tls.Conn, whose frames cannot be observed.
-func Gate(s *http.Server) {
-	h2 := &http2.Server{}
-	_ = http2.ConfigureServer(s, h2) // It fails only for a TLSConfig with obsolete cipher suites.
+func Gate(s *http.Server, isRelay func(tls.ConnectionState) bool) {
+	forClients, forRelays := &http2.Server{}, &http2.Server{MaxUploadBufferPerConnection: 1 << 30}
+	_ = http2.ConfigureServer(s, forClients) // It fails only for a TLSConfig with obsolete cipher suites.
+	_ = http2.ConfigureServer(s, forRelays)
 	s.DisableGeneralOptionsHandler = true
 	s.TLSNextProto[http2.NextProtoTLS] = func(_ *http.Server, secure *tls.Conn, h http.Handler) {
-		c := newGatedConn(secure)
+		c, h2 := newGatedConn(secure), forClients
+		if isRelay != nil && isRelay(secure.ConnectionState()) {
+			h2 = forRelays
+		}
 		ctx := h.(interface{ BaseContext() context.Context }).BaseContext() // This is how net/http passes it on.
 		options := &http2.ServeConnOpts{Context: context.WithValue(ctx, connKey{}, c), BaseConfig: s, Handler: claiming(h)}
 		h2.ServeConn(gatedTLSConn{c, secure}, options)

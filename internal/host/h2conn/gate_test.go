@@ -22,7 +22,7 @@ func startServer(t *testing.T) (_ *httptest.Server, ended <-chan string) {
 	uris := make(chan string, 1000)
 	s := httptest.NewUnstartedServer(reportingHandler(uris))
 	s.EnableHTTP2, s.Config.MaxHeaderBytes = true, 8<<10
-	Gate(s.Config)
+	Gate(s.Config, nil)
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	return s, uris
@@ -136,7 +136,7 @@ func TestTrailersReachTheHandler(t *testing.T) {
 		w.Header()["Sum"] = r.Trailer["Sum"]
 	}))
 	s.EnableHTTP2 = true
-	Gate(s.Config)
+	Gate(s.Config, nil)
 	s.StartTLS()
 	defer s.Close()
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, s.URL, strings.NewReader("body"))
@@ -223,5 +223,27 @@ func TestCleartextServesBothProtocols(t *testing.T) {
 	c.send(1, "/", "te", "x")
 	if c.send(3, "/"); c.answered(3) {
 		t.Error("a request has passed one that missed the handler")
+	}
+}
+
+func TestUnreadBodiesDoNotBlockARelay(t *testing.T) {
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stall" {
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		}
+		_, _ = io.Copy(io.Discard, r.Body)
+	}))
+	s.EnableHTTP2 = true
+	Gate(s.Config, func(tls.ConnectionState) bool { return true })
+	s.StartTLS()
+	defer s.Close()
+	s.Client().Timeout = time.Minute
+	for _, path := range []string{"/stall", "/stall", "/"} {
+		res, err := s.Client().Post(s.URL+path, "", bytes.NewReader(make([]byte, 8<<20)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
 	}
 }

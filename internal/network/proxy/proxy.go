@@ -114,7 +114,7 @@ func (p *Proxy) Serve(ctx context.Context, l Listeners) {
 	}
 	if l.HTTPS != nil {
 		secure := p.newServer(lingering, http.HandlerFunc(p.serveSecure))
-		h2conn.Gate(secure)
+		h2conn.Gate(secure, nil)
 		ln := tls.NewListener(fairListener{p.sockets.Listener(l.HTTPS), p, secureConns}, p.publicTLS())
 		servers.Go(func() { serve(ctx, secure, ln) })
 	}
