@@ -123,8 +123,14 @@ func (a *API) forward(
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.Host = "https", ""
 			r.Out.Header.Set(callerHeader, string(who))
-			r.Out.Header.Del(forwarded) // The voter would take a client's mark for this server's.
-			r.Out.Header.Del("Expect")  // The transport would stop reading for all calls while it writes the 100 to this client.
+			r.Out.Trailer = nil // The voter closes the shared connection if there are many.
+			for _, name := range []string{
+				forwarded,               // The voter would take a client's mark for this server's.
+				"Expect",                // The transport would stop reading for all calls while it writes the 100 to this client.
+				"Connection", "Upgrade", // The transport would open a connection for this call alone.
+			} {
+				r.Out.Header.Del(name)
+			}
 		},
 		Transport:     anyVoter{env.View, a.local.Peers()},
 		FlushInterval: -1,

@@ -107,14 +107,14 @@ func TestForwardingDropsHarmfulHeaders(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	w.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // This sends the 100, if the request expects it.
-		if r.Header.Get(forwarded) != "" || ForwardedFor(r.Header) != "user" {
-			t.Errorf("the voter got the header %v", r.Header)
+		if r.Header.Get(forwarded) != "" || r.Trailer != nil || r.ProtoMajor != 2 || ForwardedFor(r.Header) != "user" {
+			t.Errorf("the voter got the header %v and the trailer %v in %s", r.Header, r.Trailer, r.Proto)
 		}
 	}))
 	w.setPeers(onePeer{"A", w.listener})
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader("{}"))
-	r.Header.Set(forwarded, "B")
-	r.Header.Set("Expect", "100-continue")
+	r.Header = http.Header{forwarded: {"B"}, "Expect": {"100-continue"}, "Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+	r.Trailer = http.Header{"Sum": {"1"}}
 	New(w.local, w.env.Log).forward(informationless{httptest.NewRecorder(), t}, r, w.env, resource.Caller{Kind: resource.Admin},
 		func(_ http.ResponseWriter, _ *http.Request, err error) { t.Error(err) })
 }
