@@ -92,6 +92,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 				cost, err = i.api.reserveMemory(ctx, c)
 				return err
 			}}
+			ctx := resource.WithReserver(ctx, i.api.reserver(c))
 			c.err = panics.Catch(func() error { return next(ctx, i.api.meterWatch(ctx, c, checked)) })
 		} else if c.user != "" {
 			c.request = firstRequest(conn) // The audit entry names the object of the denied call.

@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -78,6 +79,22 @@ func TestResponsesCountTowardTheBudget(t *testing.T) {
 	w.api.requestMemory.Release("viewer", 16*minCallCost)
 	for range 10 { // Each call must release its share.
 		viewer.ok("ListVolumes", "{}")
+	}
+}
+
+func TestEachLogCountsTowardTheBudget(t *testing.T) {
+	w := newTenants(t)
+	w.env.Instances = loggingInstances{at: "a"}
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "1", Name: "web-1"}, Kind: record.KindContainer, Spec: &argonv1.MachineSpec{},
+		InstanceOf: &argonv1.InstanceOf{AppId: "G", App: "web", Number: 1}, Assignment: &catalogv1.Assignment{ServerId: "A"},
+	}))
+	operator := w.member("operator", authz.Operator, "default")
+	w.api.requestMemory.Acquire("operator", memoryBudget-minCallCost, memoryBudget)
+	operator.fails("too many of your requests", "ReadAppLog", `{"name": "web"}`)
+	w.api.requestMemory.Release("operator", 2*minCallCost)
+	for range 10 { // Each call must release its share.
+		operator.ok("ReadAppLog", `{"name": "web"}`)
 	}
 }
 

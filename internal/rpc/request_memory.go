@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"path"
 	"strings"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -12,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/protolimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -82,6 +84,22 @@ func (a *API) chargeResponse(ctx context.Context, c auditedCall, response any) (
 		return 0, nil
 	}
 	return a.charge(ctx, c, cost)
+}
+
+// reserver implements resource.ReserveSource for one call. Sources beyond maxCallCost are free, so that a user can still read a
+// few large apps at once.
+func (a *API) reserver(c auditedCall) func(context.Context) (release func(), err error) {
+	var open atomic.Int64
+	return func(ctx context.Context) (release func(), err error) {
+		var cost int
+		if open.Add(1) <= maxCallCost/peer.RelayWindow {
+			cost, err = a.charge(ctx, c, peer.RelayWindow)
+		}
+		return func() {
+			open.Add(-1)
+			a.requestMemory.Release(c.user, cost)
+		}, err
+	}
 }
 
 type releaseKey struct{}

@@ -43,6 +43,9 @@ const maxPeerResponse = 8 << 20
 // maxPeerElements limits the memory of such a message once it is decoded.
 const maxPeerElements protolimit.Elements = 1 << 18
 
+// RelayWindow is how many bytes of a response another server may send ahead of a user who reads slowly.
+const RelayWindow = 1 << 20
+
 // maxPeerHeader limits the size in bytes of a response's header, and of its trailer.
 const maxPeerHeader = 256 << 10
 
@@ -106,7 +109,7 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 		defer cancel()
 		return p.paths.Dial(ctx, address, alternate)
 	}
-	newClient := func() *http.Client {
+	newClient := func(window int) *http.Client {
 		return httpClient(client.WithCancellation(&http.Transport{
 			DialContext:            dial,
 			TLSClientConfig:        p.config(serverID),
@@ -114,10 +117,10 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 			IdleConnTimeout:        IdleTimeout,
 			Protocols:              &protocols,
 			MaxResponseHeaderBytes: maxPeerHeader,
-			HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout},
+			HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout, MaxReceiveBufferPerStream: window},
 		}))
 	}
-	c := &peerClient{url: at, alternate: alternate, http: newClient(), relay: newClient()}
+	c := &peerClient{url: at, alternate: alternate, http: newClient(0), relay: newClient(RelayWindow)}
 	if p.clients == nil {
 		p.clients = map[string]*peerClient{}
 	}

@@ -146,8 +146,12 @@ func readInstanceLog(
 	ctx context.Context, env *resource.Env, m *catalogv1.Machine, at string, req *argonv1.ReadAppLogRequest,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
+	release, err := resource.ReserveSource(ctx)
+	defer release()
 	st := env.View.State()
 	switch {
+	case err != nil:
+		return err
 	case at == "":
 		return nil
 	case at == env.ServerID:
