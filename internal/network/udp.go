@@ -77,7 +77,7 @@ type udpFlow struct {
 	queuedBytes atomic.Int64
 }
 
-// enqueue queues a copy of a datagram if there is room. Only one goroutine may call it.
+// enqueue queues a copy of a datagram unless the queue is full. Only one goroutine may call it.
 func (s *udpFlow) enqueue(datagram []byte) {
 	if size := int64(len(datagram)); len(s.queue) < flowQueueLen && s.queuedBytes.Load()+size <= flowQueueBytes {
 		s.queuedBytes.Add(size)

@@ -72,7 +72,7 @@ func TestNewFlowsAreLimitedForEachProject(t *testing.T) {
 func TestFlowQueueIsLimited(t *testing.T) {
 	for size, want := range map[int]int{1: flowQueueLen, flowQueueBytes / 4: 4, maxDatagram: 1} {
 		flow := &flowConn{udpFlow: &udpFlow{queue: make(chan []byte, flowQueueLen)}, ctx: t.Context()}
-		for range 2 { // Reading makes room again.
+		for range 2 { // Reading frees space again.
 			for range 2 * flowQueueLen {
 				flow.enqueue(make([]byte, size))
 			}

@@ -180,7 +180,8 @@ func (v anyVoter) RoundTrip(req *http.Request) (*http.Response, error) {
 
 // ForwardedFor returns "user" or "anonymous" for a call that a server forwards, and "" for its own call.
 func ForwardedFor(header http.Header) string {
-	switch c, _ := originalCaller(resource.Caller{Kind: resource.Server}, header.Get(callerHeader)); c.Kind { // ForTLS reports the error.
+	c, _ := originalCaller(resource.Caller{Kind: resource.Server}, header.Get(callerHeader)) // ForTLS reports the error.
+	switch c.Kind {
 	case resource.Server:
 		return ""
 	case resource.Anonymous:

@@ -117,7 +117,9 @@ func (p *Clients) apiOf(s *argonv1.Server) *peerClient {
 			IdleConnTimeout:        IdleTimeout,
 			Protocols:              &protocols,
 			MaxResponseHeaderBytes: maxPeerHeader,
-			HTTP2:                  &http.HTTP2Config{SendPingTimeout: PingAfter, PingTimeout: PingTimeout, MaxReceiveBufferPerStream: window},
+			HTTP2: &http.HTTP2Config{
+				SendPingTimeout: PingAfter, PingTimeout: PingTimeout, MaxReceiveBufferPerStream: window,
+			},
 		}))
 	}
 	c := &peerClient{url: at, alternate: alternate, http: newClient(0), relay: newClient(RelayWindow)}

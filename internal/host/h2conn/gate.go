@@ -19,8 +19,8 @@ import (
 // Package net/http answers some invalid requests itself, and keeps each of them in memory until the client accepts the answer. With
 // Gate, a connection has at most one request that has not reached the handler. [AfterResponse] covers the time after the handler.
 //
-// The optional function isRelay selects the trusted peers that send the requests of many clients over one connection. Their streams do
-// not share a flow control window, which one request whose body is not being read could use up.
+// The optional function isRelay selects the trusted peers that send the requests of many clients over one connection.
+// Their streams do not share a flow control window, which one request whose body is not being read could use up.
 //
 //nolint:staticcheck // Before Go 1.27, net/http serves HTTP/2 over TLS only on a *tls.Conn, whose frames cannot be observed.
 func Gate(s *http.Server, isRelay func(tls.ConnectionState) bool) {

@@ -71,7 +71,7 @@ func (s *socket) update() bool {
 	case s.lingering && s.held <= orphanBytes:
 		s.abandon()
 		return false
-	case s.lingering && output == 0: // Nobody will read the input.
+	case s.lingering && output == 0: // The input will never be read.
 		s.reset()
 		return false
 	case s.lingering:

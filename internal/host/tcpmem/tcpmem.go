@@ -23,7 +23,7 @@ const (
 	interval = 250 * time.Millisecond
 	// historyIntervals is the number of intervals over which a socket's past traffic fades.
 	historyIntervals = 32
-	// unsentBytes is how much a socket accepts beyond what its peer has room for. It does not limit the data in flight.
+	// unsentBytes is how much a socket accepts beyond its peer's receive window. It does not limit the data in flight.
 	unsentBytes = 64 << 10
 	// windowBytes is the receive window that LimitWindow sets. It allows 1 Gbit/s at a round trip of 1.5 ms.
 	windowBytes = 192 << 10

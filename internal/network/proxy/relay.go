@@ -85,7 +85,9 @@ func (t *table) relayTLS(accepts func(id string, server *x509.Certificate) bool)
 
 // serveRelay serves tunnels until ln is closed and ctx is done. A tunnel has a slot in handshakes until its peer is known, and
 // then one in workloads.
-func (p *Proxy) serveRelay(ctx context.Context, ln net.Listener, handshakes *fairshare.Slots[netip.Prefix], workloads *fairshare.Slots[string]) {
+func (p *Proxy) serveRelay(
+	ctx context.Context, ln net.Listener, handshakes *fairshare.Slots[netip.Prefix], workloads *fairshare.Slots[string],
+) {
 	var tunnels sync.WaitGroup
 	defer tunnels.Wait()
 	for {
