@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"sync"
 )
 
 // WithCancellation wraps a transport so that every call ends when its context is done. The HTTP/2
@@ -19,23 +20,25 @@ func (t cancelingTransport) RoundTrip(req *http.Request) (*http.Response, error)
 	if err != nil {
 		return nil, err
 	}
-	body := &cancelingBody{ReadCloser: res.Body, ctx: req.Context()}
-	body.stop = context.AfterFunc(req.Context(), func() { _ = body.ReadCloser.Close() })
+	// Each Close adds the unread bytes to the connection's flow control window, and the transport panics when that overflows.
+	body := &cancelingBody{Reader: res.Body, ctx: req.Context(), closeOnce: sync.OnceValue(res.Body.Close)}
+	body.stop = context.AfterFunc(req.Context(), func() { _ = body.closeOnce() })
 	res.Body = body
 	return res, nil
 }
 
 // cancelingBody is a response body that is closed when its context is done.
 type cancelingBody struct {
-	io.ReadCloser
-	ctx  context.Context
-	stop func() bool
+	io.Reader
+	ctx       context.Context
+	stop      func() bool
+	closeOnce func() error
 }
 
 // Read implements io.Reader. Once the context is done, Read returns the context's error, which is
 // more informative than that of a closed body.
 func (b *cancelingBody) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
+	n, err := b.Reader.Read(p)
 	if err != nil && err != io.EOF && b.ctx.Err() != nil {
 		err = b.ctx.Err()
 	}
@@ -45,5 +48,5 @@ func (b *cancelingBody) Read(p []byte) (int, error) {
 // Close implements io.Closer.
 func (b *cancelingBody) Close() error {
 	b.stop()
-	return b.ReadCloser.Close()
+	return b.closeOnce()
 }
