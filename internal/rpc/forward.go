@@ -75,10 +75,15 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 		if err == nil && c.By != nil { // Prevent forwarding loops.
 			err = resource.Errorf(resource.ReasonUnavailable, "%w", catalog.ErrPart)
 		}
+		call := a.begin(r.Context(), r.URL.Path, nil)
+		if err == nil { // The voter stops counting a response once this server has buffered it.
+			var cost int
+			cost, err = a.charge(r.Context(), call, peer.RelayWindow)
+			defer a.requestMemory.Release(call.user, cost)
+		}
 		if err != nil {
-			denied := a.begin(r.Context(), r.URL.Path, nil)
-			denied.err = err
-			a.audit(r.Context(), denied)
+			call.err = err
+			a.audit(r.Context(), call)
 			a.refuseCall(w, r, err)
 			return
 		}

@@ -10,13 +10,16 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/argon-cluster/argon/api/argon/peer/v1/peerv1connect"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
@@ -70,8 +73,8 @@ func TestCallsThroughAVoter(t *testing.T) {
 	there.ServerID, there.View = "B", view
 	part := &fixture{t: t, env: &there, local: &fakeLocal{env: &there}}
 	part.setPeers(onePeer{"A", voter})
-	handler := New(part.local, w.env.Log).Handler()
-	part.serve(ForSocket(handler))
+	api := New(part.local, w.env.Log)
+	part.serve(ForSocket(api.Handler()))
 
 	if _, err := part.create(&argonv1.Volume{
 		Meta: &argonv1.Meta{Name: "v"}, Spec: &argonv1.VolumeSpec{SizeBytes: 1 << 20, Replicas: 1},
@@ -90,6 +93,7 @@ func TestCallsThroughAVoter(t *testing.T) {
 	if err != nil || status.GetServer().GetMeta().GetName() != "b" || status.GetVolumesTotal() != 1 {
 		t.Errorf("Status() = %v, %v", status, err)
 	}
+	checkForwardedCallsAreCharged(w, api, view)
 	end()
 	status, err = part.cluster.Status(t.Context(), &argonv1.StatusRequest{})
 	if err != nil || status.GetServer().GetMeta().GetName() != "b" {
@@ -98,6 +102,25 @@ func TestCallsThroughAVoter(t *testing.T) {
 	_, err = client.List[*argonv1.Volume](t.Context(), part.client, "", nil)
 	if connect.CodeOf(err) != connect.CodeUnavailable {
 		t.Errorf("ListVolumes without a voter: %v, want Unavailable", err)
+	}
+}
+
+// checkForwardedCallsAreCharged checks that a server which forwards a user's calls counts their buffers while they last.
+func checkForwardedCallsAreCharged(w *fixture, api *API, view *catalog.View) {
+	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	defer cancel()
+	caller := resource.CallerFrom(taskFixture{fixture: w}.asUser("eve", "default", authz.Viewer))
+	caller.Expires = time.Now().Add(time.Hour)
+	w.must(view.Sync(ctx))
+	eve := &fixture{t: w.t}
+	eve.serve(asServer(api.Handler(), caller))
+	_, err := eve.events.ListEvents(ctx, &argonv1.ListEventsRequest{})
+	w.must(err)
+	for !api.requestMemory.Acquire("eve", memoryBudget, memoryBudget) { // The handler returns after the response.
+		w.must(backoff.Sleep(ctx, time.Millisecond))
+	}
+	if _, err := eve.events.ListEvents(ctx, &argonv1.ListEventsRequest{}); connect.CodeOf(err) != connect.CodeResourceExhausted {
+		w.t.Errorf("forwarded call beyond the user's budget: %v, want ResourceExhausted", err)
 	}
 }
 
