@@ -13,6 +13,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -28,6 +29,8 @@ const (
 	trimEvery = 64
 	// eventsPerTxn is the maximum number of events written in one transaction.
 	eventsPerTxn = 500
+	// maxScans limits users' concurrent reads of a log. Each can hold all of its events, even if the user may see none.
+	maxScans = 4
 )
 
 // Events is the cluster's event log. It retains about MaxEvents events (see expiredEvents), and is safe
@@ -41,6 +44,24 @@ type Events struct {
 	prefix   string
 	now      func() time.Time
 	appended atomic.Int64
+	scans    *semaphore.Weighted
+}
+
+func newEvents(e etcd, prefix string) *Events {
+	return &Events{etcd: e, prefix: prefix, now: time.Now, scans: semaphore.NewWeighted(maxScans)}
+}
+
+// beginScan waits until fewer than maxScans reads for users are in progress. The cluster's own reads do not wait.
+func (e *Events) beginScan(ctx context.Context, of EventFilter) (end func(), err error) {
+	if of.Visible == nil {
+		return func() {}, nil
+	}
+	ctx, cancel := e.etcd.withTimeout(ctx)
+	defer cancel()
+	if err := e.scans.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	return func() { e.scans.Release(1) }, nil
 }
 
 // EventFilter selects events. Empty fields match every event.
@@ -52,7 +73,7 @@ type EventFilter struct {
 	Before string
 	// Since and Until are compared with the emitting servers' timestamps.
 	Since, Until time.Time
-	// Visible, if set, hides the events for which it returns false.
+	// Visible is set in a read for a user. It hides the events for which it returns false.
 	Visible func(*argonv1.Event) bool
 }
 
@@ -168,6 +189,11 @@ func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []st
 	if limit <= 0 {
 		limit = MaxEvents
 	}
+	end, err := e.beginScan(ctx, of)
+	if err != nil {
+		return nil, 0, fmt.Errorf("catalog: list events: %w", err)
+	}
+	defer end()
 	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
 	if err != nil {
 		return nil, 0, fmt.Errorf("catalog: list events: %w", err)
@@ -188,7 +214,7 @@ func (e *Events) list(ctx context.Context, limit int, of EventFilter) (list []st
 			break
 		}
 	}
-	return list[max(0, len(list)-limit):], revision, nil
+	return slices.Clone(list[max(0, len(list)-limit):]), revision, nil // The caller may keep it for long.
 }
 
 // storedEvent is an event with its position.
@@ -219,151 +245,4 @@ func decodeEvents(kvs []*mvccpb.KeyValue, revision int64, of EventFilter) []stor
 		}
 	}
 	return list
-}
-
-// Watch passes events to the handle callback, in order. It first passes the most recent events, up
-// to the number given by "backlog", and then each new event. It runs until ctx is done or the
-// callback returns an error, which Watch returns. It waits while etcd is unavailable.
-//
-// onStart, if not nil, is called once the backlog has been determined. An error from onStart also
-// ends the watch.
-func (e *Events) Watch(ctx context.Context, backlog int, of EventFilter, onStart func() error, handle func(*argonv1.Event) error) error {
-	start := func(EventCursor) error {
-		if onStart == nil {
-			return nil
-		}
-		return onStart()
-	}
-	return e.Follow(ctx, backlog, of, start, func(ev *argonv1.Event, _ EventCursor) error { return handle(ev) })
-}
-
-// Follow is like Watch, but also passes cursors for Resume: onStart gets the position before the
-// first event, and handle gets the position after each event.
-func (e *Events) Follow(
-	ctx context.Context, backlog int, of EventFilter, onStart func(EventCursor) error,
-	handle func(*argonv1.Event, EventCursor) error,
-) error {
-	list, seen, err := e.list(ctx, max(backlog, 1), of)
-	if err != nil {
-		return err
-	}
-	list = list[max(0, len(list)-backlog):]
-	slices.SortFunc(list, inCommitOrder)
-	from := EventCursor{revision: seen + 1}
-	if len(list) > 0 { // Start just before the first listed event, which may be in the middle of a transaction.
-		from = list[0].at.before()
-	}
-	if err := onStart(from); err != nil {
-		return err
-	}
-	for _, ev := range list {
-		if err := handle(ev.Event, ev.at); err != nil {
-			return err
-		}
-	}
-	return e.follower(EventCursor{revision: seen + 1}, of, handle).run(ctx)
-}
-
-// Resume continues a Follow after a cursor, on any server. It returns ErrCursor if the catalog
-// never reached that position, as after a restore.
-func (e *Events) Resume(
-	ctx context.Context, from EventCursor, of EventFilter, onStart func(EventCursor) error,
-	handle func(*argonv1.Event, EventCursor) error,
-) error {
-	res, err := e.etcd.Get(ctx, schemaKey, clientv3.WithCountOnly())
-	if err != nil {
-		return fmt.Errorf("catalog: resume events: %w", err)
-	}
-	if from.revision > res.Header.Revision+1 {
-		return fmt.Errorf("%w %s: the catalog is older, perhaps because it was restored", ErrCursor, from)
-	}
-	if err := onStart(from); err != nil {
-		return err
-	}
-	return e.follower(from, of, handle).run(ctx)
-}
-
-// follower returns an event reader that starts after the given cursor. The reader passes each event
-// to the handle callback exactly once.
-func (e *Events) follower(from EventCursor, of EventFilter, handle func(*argonv1.Event, EventCursor) error) *follower {
-	return &follower{etcd: e.etcd, prefix: e.prefix, seen: from.revision - 1, deliver: func(kvs []*mvccpb.KeyValue, revision int64) error {
-		list := decodeEvents(kvs, revision, of)
-		slices.SortFunc(list, inCommitOrder)
-		for _, ev := range list {
-			if ev.at.compare(from) <= 0 {
-				continue
-			}
-			from = ev.at
-			if err := handle(ev.Event, ev.at); err != nil {
-				return err
-			}
-		}
-		return nil
-	}}
-}
-
-// follower is an event reader that delivers the events written after a given revision.
-type follower struct {
-	etcd   etcd
-	prefix string
-	// seen is the revision up to which all events have been delivered.
-	seen    int64
-	deliver func(kvs []*mvccpb.KeyValue, revision int64) error
-}
-
-// run delivers events until ctx is done or deliver returns an error.
-func (f *follower) run(ctx context.Context) error {
-	for failures := 1; ; failures++ {
-		before := f.seen
-		if err := f.watch(ctx); err != nil {
-			return err
-		}
-		if f.seen > before {
-			failures = 1
-		}
-		if err := followBackoff.Wait(ctx, failures); err != nil {
-			return err
-		}
-		// Read the missed events directly, because a watch cannot deliver them if etcd has
-		// compacted that history.
-		if err := f.catchUp(ctx); err != nil {
-			return err
-		}
-	}
-}
-
-// watch delivers events until the watch breaks. It returns only errors from deliver.
-func (f *follower) watch(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	watcher := NewWatcher(f.etcd.Client)
-	defer watcher.Close()
-	watch := watcher.Watch(clientv3.WithRequireLeader(ctx), f.prefix,
-		clientv3.WithPrefix(), clientv3.WithRev(f.seen+1), clientv3.WithFilterDelete())
-	for res := range watch {
-		if res.Err() != nil {
-			return nil
-		}
-		for _, x := range res.Events {
-			if err := f.deliver([]*mvccpb.KeyValue{x.Kv}, x.Kv.ModRevision); err != nil {
-				return err
-			}
-			f.seen = x.Kv.ModRevision
-		}
-	}
-	return nil
-}
-
-// catchUp reads and delivers the events written after revision f.seen. It returns only errors from
-// the deliver callback.
-func (f *follower) catchUp(ctx context.Context) error {
-	res, err := f.etcd.Get(ctx, f.prefix, clientv3.WithPrefix(), clientv3.WithMinModRev(f.seen+1))
-	if err != nil {
-		return nil // the next round retries
-	}
-	if err := f.deliver(res.Kvs, res.Header.Revision); err != nil {
-		return err
-	}
-	f.seen = res.Header.Revision
-	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strconv"
 	"sync/atomic"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -171,8 +170,8 @@ func newStore(e etcd) *Store {
 		BackupJobs:  &table[*argonv1.BackupJob]{e, backupJobs},
 		Notifiers:   &table[*catalogv1.Notifier]{e, notifiers},
 		Tokens:      &table[*argonv1.Token]{e, tokens},
-		Events:      &Events{etcd: e, prefix: eventsPrefix, now: time.Now},
-		Audit:       &Events{etcd: e, prefix: auditPrefix, now: time.Now},
+		Events:      newEvents(e, eventsPrefix),
+		Audit:       newEvents(e, auditPrefix),
 	}
 }
 
