@@ -242,6 +242,7 @@ func (p *Planner) volumeFor(app *catalogv1.App, want *argonv1.AppVolume, place a
 		v.Meta.Labels = labels
 	}
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
+		tenancy.MarkMessages(v)
 		if record.External(v) {
 			v.Store, v.StoreName = driver.Engine(driver.MirrorName)
 		}

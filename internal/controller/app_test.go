@@ -482,3 +482,24 @@ func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 		t.Error("a replica may stay on a server that has lost the vote role")
 	}
 }
+
+// A bus's volume outlives the bus, and still holds the messages of all projects.
+func TestBusVolumeStaysReserved(t *testing.T) {
+	app := webApp()
+	app.Spec.Instances = new(uint32(1))
+	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
+	bus := proto.CloneOf(app)
+	bus.Spec.Template.Container.Bus = true
+	for name, history := range map[string][]*catalogv1.App{"created": {bus}, "adopted": {app, bus}} {
+		r := newAppCluster(t, proto.CloneOf(history[0]), "a")
+		for _, next := range append(history[1:], app) {
+			r.advance(time.Second)
+			r.Machines.Delete(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())
+			r.Apps.Put(app.GetMeta().GetId(), proto.CloneOf(next))
+		}
+		r.advance(time.Second)
+		if problem := r.Apps.Get(app.GetMeta().GetId()).GetProblem(); r.Machines.Len() > 0 || !strings.Contains(problem, "message bus") {
+			t.Errorf("%s: another app has %d instances and the problem %q", name, r.Machines.Len(), problem)
+		}
+	}
+}

@@ -29,9 +29,18 @@ func (p *Planner) provisionVolumes(app *catalogv1.App, m *catalogv1.Machine) (Ac
 	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
 		name := appplan.VolumeName(want, place.Number)
 		if old := catalog.NamedIn(&p.st.Volumes, app.GetMeta().GetProject(), name); old != nil {
-			if !uses(m, old) {
-				a.Put = append(a.Put, proto.CloneOf(old))
+			if uses(m, old) {
+				continue
 			}
+			if err := tenancy.CheckMount(p.st, app, old); err != nil {
+				p.discardVolumes(a)
+				return Action{}, err
+			}
+			old = proto.CloneOf(old)
+			if app.GetSpec().GetTemplate().GetContainer().GetBus() {
+				tenancy.MarkMessages(old)
+			}
+			a.Put = append(a.Put, old)
 			continue
 		}
 		if home := p.localHome(app, place.Number); home != "" {

@@ -237,6 +237,15 @@ func MarkMessages(v *catalogv1.Volume) {
 	v.Meta.Labels = labels
 }
 
+// CheckMount returns an error if an app would get the messages of other projects by mounting a volume. Members of its
+// project can run commands in any app but a bus, even if a cluster admin has created it.
+func CheckMount(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) error {
+	if what := Reserved(st, v); what != "" && !SpecOf(app).GetContainer().GetBus() {
+		return fmt.Errorf("volume %s is %s: choose another volume", v.GetMeta().GetName(), what)
+	}
+	return nil
+}
+
 // Grantee is a machine or an app.
 type Grantee interface {
 	catalog.Record

@@ -238,6 +238,9 @@ func checkVolumesAvailable(st *catalog.State, app *catalogv1.App) error {
 			if err := checkVolumeUser(st, app, old.GetMeta().GetName(), user); err != nil {
 				return err
 			}
+			if err := tenancy.CheckMount(st, app, old); user == nil && err != nil {
+				return resource.Errorf(resource.ReasonNotAllowed, "%s: %w", is, err)
+			}
 			if store := v.GetStorage().GetStore(); user == nil && store != "" && store != driver.StoreName(old) {
 				return resource.Invalidf("%s: volume %s exists in store %s: omit the store, or move the volume first",
 					is, old.GetMeta().GetName(), driver.StoreName(old))
