@@ -15,6 +15,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/argon-cluster/argon/internal/image"
 )
 
 // This file builds images from executables, directories and tarballs. The same content always
@@ -155,6 +157,13 @@ func addFile(w *tar.Writer, path string, h *tar.Header) error {
 
 // imageFromTarball builds an image from a tarball of files.
 func imageFromTarball(file, architecture string) (v1.Image, error) {
+	head, err := headOf(file)
+	if err != nil {
+		return nil, err
+	}
+	if image.IsCompressed(head) { // Package tarball would decompress it without any limit.
+		return nil, errors.New("the archive is compressed twice, or its first file has an invalid name")
+	}
 	return withLayer(architecture, v1.Config{}, func() (io.ReadCloser, error) { return os.Open(file) })
 }
 

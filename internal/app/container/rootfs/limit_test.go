@@ -1,6 +1,7 @@
 package rootfs_test
 
 import (
+	"archive/tar"
 	"bytes"
 	"compress/gzip"
 	"errors"
@@ -48,6 +49,20 @@ func TestLoadStopsCompressionBomb(t *testing.T) {
 	}
 	if _, err := rootfs.Load(path, rootfs.LoadOptions{Spool: t.TempDir(), MaxSpoolBytes: 100 << 10}); !errors.Is(err, rootfs.ErrTooLarge) {
 		t.Errorf("got %v, want ErrTooLarge", err)
+	}
+}
+
+func TestLoadDecompressesOnce(t *testing.T) {
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	archive := tar.NewWriter(w)
+	err := archive.WriteHeader(&tar.Header{Name: "\x28\xb5\x2f\xfd", Format: tar.FormatGNU}) // It starts like a zstd frame.
+	path := filepath.Join(t.TempDir(), "twice.tar.gz")
+	if err := errors.Join(err, archive.Close(), w.Close(), os.WriteFile(path, compressed.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := rootfs.Load(path, rootfs.LoadOptions{Spool: t.TempDir()}); err == nil || !strings.Contains(err.Error(), "compressed twice") {
+		t.Errorf("got %v, want a refusal", err)
 	}
 }
 
