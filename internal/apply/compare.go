@@ -208,11 +208,12 @@ func mergeList(present []any, want, have protoreflect.List) {
 // as two mounts of one volume do, the most similar elements are paired first.
 func matchElements(want, have protoreflect.List) map[int]protoreflect.Message {
 	type pair struct{ wanted, had, similarity int }
+	const maxPairs = 256 * 256 // No useful list has hundreds of elements with the same keys.
 	var pairs []pair
 	keys := schema.ListKeys(have.NewElement().Message().Descriptor())
 	for i := range want.Len() {
 		for j := range have.Len() {
-			if w, h := want.Get(i).Message(), have.Get(j).Message(); sameKeys(keys, w, h) {
+			if w, h := want.Get(i).Message(), have.Get(j).Message(); len(pairs) < maxPairs && sameKeys(keys, w, h) {
 				pairs = append(pairs, pair{i, j, similarity(w, h)})
 			}
 		}

@@ -46,7 +46,7 @@ func (c Service) ListDocuments(ctx context.Context, req *argonv1.ListDocumentsRe
 	if req.GetName() != "" && now.resources[object(req.GetKind(), req.GetName())] == nil {
 		return nil, resource.NotFound(req.GetKind(), req.GetName())
 	}
-	page, next, err := resource.Page(req, now.listEntries, func(e listEntry) bool {
+	page, next, err := resource.Page(ctx, req, now.listEntries, func(e listEntry) bool {
 		if req.GetKind() != "" && req.GetKind() != e.kind.name() || req.GetKind() == "" && now.onlyOnRequest(e) {
 			return false
 		}

@@ -2,12 +2,14 @@ package resource
 
 import (
 	"cmp"
+	"context"
 	"encoding/base64"
 	"fmt"
 	"iter"
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -28,19 +30,26 @@ type pageRequest interface {
 }
 
 // Page returns one page of items. The "from" function iterates over the items, starting at a given
-// key. Only items for which the "wanted" function returns true are included.
-func Page[T any](req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool) (list []T, next string, err error) {
+// key. Only items for which the "wanted" function returns true are included. Their views are charged to the caller's budget.
+func Page[T any](
+	ctx context.Context, req pageRequest, from func(key string) iter.Seq2[string, T], wanted func(T) bool,
+) (list []T, next string, err error) {
 	after, err := ReadToken(req.GetPageToken())
 	if err != nil {
 		return nil, "", err
 	}
-	last := ""
+	last, budget, bytes := "", BudgetOf(ctx), 0
 	for key, v := range from(after) {
 		if after != "" && key <= after || !wanted(v) {
 			continue
 		}
 		if size := int(min(req.GetPageSize(), maxPage)); size > 0 && len(list) == size {
 			return list, PageToken(last), nil
+		}
+		m, _ := any(v).(proto.Message)
+		bytes += proto.Size(m) * viewExpansion
+		if err := budget.Reserve(ctx, bytes); err != nil {
+			return nil, "", err
 		}
 		list, last = append(list, v), key
 	}

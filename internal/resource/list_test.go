@@ -17,12 +17,12 @@ func TestPageFromSlice(t *testing.T) {
 	from := resource.FromSlice([]*argonv1.Token{at(12), at(2), at(3)}, func(t *argonv1.Token) string { return resource.CreationKey(t, t.GetId()) })
 	all := func(*argonv1.Token) bool { return true }
 	req := &argonv1.ListTokensRequest{PageSize: 2}
-	one, next, err := resource.Page(req, from, all)
+	one, next, err := resource.Page(t.Context(), req, from, all)
 	if err != nil || len(one) != 2 || one[0].GetId() != "2" || one[1].GetId() != "3" {
 		t.Errorf("%v, %v", one, err)
 	}
 	req.PageToken = next
-	if two, next, err := resource.Page(req, from, all); err != nil || len(two) != 1 || two[0].GetId() != "12" || next != "" {
+	if two, next, err := resource.Page(t.Context(), req, from, all); err != nil || len(two) != 1 || two[0].GetId() != "12" || next != "" {
 		t.Errorf("%v, %q, %v", two, next, err)
 	}
 }

@@ -78,7 +78,7 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 		call := a.begin(r.Context(), r.URL.Path, nil)
 		if err == nil { // The voter stops counting a response once this server has buffered it.
 			var cost int
-			cost, err = a.charge(r.Context(), call, peer.RelayWindow)
+			cost, err = a.charge(r.Context(), call.user, 0, peer.RelayWindow)
 			defer a.requestMemory.Release(call.user, cost)
 		}
 		if err != nil {

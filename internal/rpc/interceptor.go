@@ -43,13 +43,13 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		if err == nil {
 			err = checkRequest(ctx, req.Peer(), c.request)
 		}
+		budget := &callBudget{api: i.api, user: c.user}
+		defer budget.release()
 		if err == nil {
-			var cost int
-			cost, err = i.api.reserveMemory(ctx, c)
-			defer i.api.requestMemory.Release(c.user, cost)
+			err = budget.reserveRequest(ctx, c)
 		}
 		if err == nil {
-			ctx = pinRequest(ctx, c.request)
+			ctx = pinRequest(resource.WithBudget(ctx, budget), c.request)
 			err = panics.Catch(func() (err error) {
 				res, err = next(ctx, req)
 				return err
@@ -81,18 +81,17 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 		ctx = resource.WithEffects(ctx)
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.admit(ctx, c.procedure); c.err == nil {
-			var cost int
-			defer func() { i.api.requestMemory.Release(c.user, cost) }()
-			checked := &checkedStream{conn, ctx, func(first any) (err error) {
+			budget := &callBudget{api: i.api, user: c.user}
+			defer budget.release()
+			checked := &checkedStream{conn, ctx, func(first any) error {
 				c.request = first
 				if err := i.api.authorizeRequest(ctx, c.procedure, first); err != nil {
 					return err
 				}
 				i.api.audit(ctx, c.opening())
-				cost, err = i.api.reserveMemory(ctx, c)
-				return err
+				return budget.reserveRequest(ctx, c)
 			}}
-			ctx := resource.WithReserver(ctx, i.api.reserver(c))
+			ctx := resource.WithBudget(ctx, budget)
 			c.err = panics.Catch(func() error { return next(ctx, i.api.meterWatch(ctx, c, checked)) })
 		} else if c.user != "" {
 			c.request = firstRequest(conn) // The audit entry names the object of the denied call.

@@ -10,6 +10,8 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/auth/authz"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -80,6 +82,48 @@ func TestResponsesCountTowardTheBudget(t *testing.T) {
 	for range 10 { // Each call must release its share.
 		viewer.ok("ListVolumes", "{}")
 	}
+}
+
+// The view of an app has a copy of each instance, and must be charged before it is built.
+func TestViewsCountTowardTheBudget(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "default")
+	w.root.ok("CreateApp", `{"name": "big", "spec": {"stopped": true, "template": {"container": {"imageId": "app"}}}}`)
+	st, err := w.env.CurrentState(t.Context())
+	w.must(err)
+	instance := &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "1", Name: "big-1"}, Kind: record.KindContainer,
+		InstanceOf: &argonv1.InstanceOf{AppId: catalog.Named(&st.Apps, "big").GetMeta().GetId(), App: "big", Number: 1},
+		Spec:       &argonv1.MachineSpec{Container: &argonv1.Container{Arguments: make([]string, 400_000)}},
+	}
+	w.must(w.store.Machines.Create(t.Context(), instance))
+	for i := range 4 {
+		name := fmt.Sprint("v", i)
+		w.addVolume(name)
+		w.updateVolume(name, func(v *catalogv1.Volume) { v.Meta.Labels = map[string]string{"a": strings.Repeat("x", 200<<10)} })
+	}
+	w.api.requestMemory.Acquire("editor", memoryBudget-minDocumentCost, memoryBudget)
+	editor.fails("too many of your requests", "StopApp", `{"name": "big"}`)
+	editor.fails("too many of your requests", "ListResources", `{"kind": "app", "filter": {"meta.name": "none"}}`)
+	editor.ok("ListResources", `{"kind": "volume", "filter": {"meta.name": "none"}}`)
+	w.must(w.store.Machines.Delete(t.Context(), instance))
+	editor.fails("too many of your requests", "PlanApply", "%s", manifest("{kind: network, name: back}"))
+	w.api.requestMemory.Release("editor", minDocumentCost)
+	for range 10 { // Each call must release its share.
+		editor.ok("PlanApply", "%s", manifest("{kind: network, name: back}"))
+	}
+}
+
+func TestMemberCannotUseVolumeOfFormerBus(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "default")
+	w.addVolume("old")
+	w.updateVolume("old", tenancy.MarkMessages)
+	const mounts = `[{"name": "old", "path": "/d"}]`
+	editor.fails("message bus", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": "app"}}, "volumes": %s}}`, mounts)
+	editor.fails("message bus", "CreateMachine", `{"name": "m", "stopped": true, "spec": {"volumeIds": ["old"]}}`)
+	editor.fails("message bus", "CloneVolume", `{"name": "old", "clone": "copy"}`)
+	editor.fails("message bus", "ExportVolume", `{"volume": "old", "format": "raw"}`)
 }
 
 func TestEachLogCountsTowardTheBudget(t *testing.T) {

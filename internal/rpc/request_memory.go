@@ -2,9 +2,11 @@ package rpc
 
 import (
 	"context"
+	"math"
 	"net/http"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"connectrpc.com/connect"
@@ -26,6 +28,8 @@ const (
 	minCallCost, minDocumentCost = memoryBudget / 256, memoryBudget / 64
 	// maxCallCost is about the most that the limits of packages protolimit and parselimit allow.
 	maxCallCost = memoryBudget / 4
+	// maxCharge leaves room for one more call.
+	maxCharge = memoryBudget - maxCallCost
 	// messageExpansion and documentExpansion are the bytes of memory that one byte of input needs once decoded.
 	messageExpansion, documentExpansion = 16, 256
 )
@@ -55,51 +59,93 @@ func callCost(request proto.Message) int {
 	return min(cost, maxCallCost)
 }
 
-// reserveMemory charges a call to its user's budget, and returns the amount to release when the call ends.
-// Cluster admins have no limit. Servers and anonymous callers have limits of their own.
-func (a *API) reserveMemory(ctx context.Context, c auditedCall) (cost int, err error) {
-	return a.charge(ctx, c, callCost(c.request.(proto.Message)))
+// callBudget implements resource.Budget for one call.
+type callBudget struct {
+	api  *API
+	user string
+	// sources counts the open sources of ReserveSource.
+	sources atomic.Int64
+
+	mu sync.Mutex
+	// reserved is the largest amount that Reserve has granted, and charged is what it has taken from the user's budget.
+	reserved, charged int
 }
 
-func (a *API) charge(ctx context.Context, c auditedCall, cost int) (charged int, _ error) {
+// reserveRequest charges for a call's first request, and for the views of the apps that it names. A mutation builds those
+// when it is too late to refuse it.
+func (b *callBudget) reserveRequest(ctx context.Context, c auditedCall) error {
+	request := c.request.(proto.Message)
+	cost := callCost(request)
+	for _, named := range namedObjects(request, permissionFor(c.procedure, request)) {
+		if env := b.api.local.Env(); env != nil && named.Kind == catalog.KindApp {
+			st := env.CachedState(ctx)
+			cost = max(cost, min(resource.ViewBytes(st, catalog.Named(&st.Apps, named.Name)), maxCharge))
+		}
+	}
+	return b.Reserve(ctx, cost)
+}
+
+// Reserve implements resource.Budget.
+func (b *callBudget) Reserve(ctx context.Context, bytes int) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if bytes <= b.reserved {
+		return nil
+	}
+	bytes = (bytes + minCallCost - 1) / minCallCost * minCallCost // Rounding up saves a charge for each item of a list.
+	more, err := b.api.charge(ctx, b.user, b.reserved, bytes)
+	if err == nil {
+		b.reserved, b.charged = bytes, b.charged+more
+	}
+	return err
+}
+
+// ReserveSource implements resource.Budget. Sources beyond maxCallCost are free, so that a user can still read a few large
+// apps at once.
+func (b *callBudget) ReserveSource(ctx context.Context) (release func(), err error) {
+	var cost int
+	if b.sources.Add(1) <= maxCallCost/peer.RelayWindow {
+		cost, err = b.api.charge(ctx, b.user, 0, peer.RelayWindow)
+	}
+	return func() {
+		b.sources.Add(-1)
+		b.api.requestMemory.Release(b.user, cost)
+	}, err
+}
+
+// release returns what Reserve has charged, when the call ends.
+func (b *callBudget) release() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.api.requestMemory.Release(b.user, b.charged)
+	b.reserved, b.charged = math.MaxInt, 0 // Nothing would release a later charge.
+}
+
+// charge raises one charge to a user's budget from "had" to cost, and returns the amount that it has added.
+// Cluster admins have no limit. Servers and anonymous callers have limits of their own.
+func (a *API) charge(ctx context.Context, user string, had, cost int) (added int, _ error) {
 	env := a.local.Env()
-	if env == nil || c.user == "" || resource.CallerFrom(ctx).Kind == resource.Server ||
+	if env == nil || user == "" || resource.CallerFrom(ctx).Kind == resource.Server ||
 		resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
 		return 0, nil
 	}
-	if cost > memoryBudget-maxCallCost {
+	if cost > maxCharge {
 		return 0, resource.Errorf(resource.ReasonTooMany, "the response is too large: use a filter or a smaller page")
 	}
-	if !a.requestMemory.Acquire(c.user, cost, memoryBudget) {
+	if !a.requestMemory.Acquire(user, cost-had, memoryBudget) {
 		return 0, resource.Errorf(resource.ReasonTooMany, "too many of your requests are in progress on this server: try again")
 	}
-	return cost, nil
+	return cost - had, nil
 }
 
-// chargeResponse is like reserveMemory for a response. That of a mutation is never refused, and has only one resource.
+// chargeResponse charges for the encoding of a response. That of a mutation is never refused, and has only one resource.
 func (a *API) chargeResponse(ctx context.Context, c auditedCall, response any) (cost int, err error) {
 	m, _ := response.(proto.Message) // A stream sends nil to flush its headers.
 	cost = proto.Size(m) * messageExpansion
 	if cost <= minCallCost || permissionOf(c.procedure).GetVerb() != argonv1.Verb_VERB_READ {
 		return 0, nil
 	}
-	return a.charge(ctx, c, cost)
-}
-
-// reserver implements resource.ReserveSource for one call. Sources beyond maxCallCost are free, so that a user can still read a
-// few large apps at once.
-func (a *API) reserver(c auditedCall) func(context.Context) (release func(), err error) {
-	var open atomic.Int64
-	return func(ctx context.Context) (release func(), err error) {
-		var cost int
-		if open.Add(1) <= maxCallCost/peer.RelayWindow {
-			cost, err = a.charge(ctx, c, peer.RelayWindow)
-		}
-		return func() {
-			open.Add(-1)
-			a.requestMemory.Release(c.user, cost)
-		}, err
-	}
+	return a.charge(ctx, c.user, 0, cost)
 }
 
 type releaseKey struct{}

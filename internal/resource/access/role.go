@@ -149,7 +149,7 @@ func (s Service) ListRoles(ctx context.Context, req *argonv1.ListRolesRequest) (
 	key := func(v *argonv1.RoleView) string {
 		return v.GetBinding().GetProject() + " " + v.GetGroup() + " " + v.GetUser()
 	}
-	list, next, err := resource.Page(req, resource.FromSlice(all, key), func(v *argonv1.RoleView) bool {
+	list, next, err := resource.Page(ctx, req, resource.FromSlice(all, key), func(v *argonv1.RoleView) bool {
 		b := v.GetBinding()
 		return administers(rights, b) && (!named || b.GetCluster() || b.GetProject() == record.ProjectName(project))
 	})

@@ -146,7 +146,7 @@ func readInstanceLog(
 	ctx context.Context, env *resource.Env, m *catalogv1.Machine, at string, req *argonv1.ReadAppLogRequest,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
-	release, err := resource.ReserveSource(ctx)
+	release, err := resource.BudgetOf(ctx).ReserveSource(ctx)
 	defer release()
 	st := env.View.State()
 	switch {

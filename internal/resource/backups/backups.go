@@ -224,7 +224,7 @@ func (s Service) ListBackups(ctx context.Context, req *argonv1.ListBackupsReques
 			all = append(all, stored{b, l.target})
 		}
 	}
-	all, res.NextPageToken, err = resource.Page(req, resource.FromSlice(all, func(b stored) string {
+	all, res.NextPageToken, err = resource.Page(ctx, req, resource.FromSlice(all, func(b stored) string {
 		return fmt.Sprintf("%020d/%s/%s", b.GetTime().AsTime().UnixMilli(), b.GetId(), b.target.GetMeta().GetName())
 	}), wanted)
 	res.Backups = resource.MapViews(st, all, backupView)

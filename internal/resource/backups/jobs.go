@@ -94,7 +94,7 @@ func (s Jobs) ListBackupJobs(ctx context.Context, req *argonv1.ListBackupJobsReq
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.BackupJobs, ""), func(j *argonv1.BackupJob) bool {
+	list, next, err := resource.Page(ctx, req, resource.ByNames(&st.BackupJobs, ""), func(j *argonv1.BackupJob) bool {
 		return jobRole(ctx, st, j) >= authz.Viewer && resource.MatchesAny(j.GetState(), req.GetStates())
 	})
 	return &argonv1.ListBackupJobsResponse{Jobs: list, NextPageToken: next}, err

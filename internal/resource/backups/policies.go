@@ -108,7 +108,7 @@ func (s Policies) ListUncoveredSubjects(
 		return nil, err
 	}
 	uncovered := resource.FromSlice(backupplan.Uncovered(st), record.FormatSubject)
-	list, next, err := resource.Page(req, uncovered, func(*argonv1.BackupSubject) bool { return true })
+	list, next, err := resource.Page(ctx, req, uncovered, func(*argonv1.BackupSubject) bool { return true })
 	return &argonv1.ListUncoveredSubjectsResponse{Subjects: list, NextPageToken: next}, err
 }
 

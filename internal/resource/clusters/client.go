@@ -31,7 +31,7 @@ func (s Service) ListClients(ctx context.Context, req *argonv1.ListClientsReques
 	all := resource.FromSlice(slices.Collect(st.Clients.Values()), func(c *argonv1.ClientCertificate) string {
 		return resource.CreationKey(c, c.GetSerial())
 	})
-	list, next, err := resource.Page(req, all, func(c *argonv1.ClientCertificate) bool {
+	list, next, err := resource.Page(ctx, req, all, func(c *argonv1.ClientCertificate) bool {
 		return c.GetExpires().AsTime().After(s.Env.Now()) && (req.GetClient() == "" || c.GetClient() == req.GetClient())
 	})
 	if err != nil {

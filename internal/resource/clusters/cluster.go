@@ -359,7 +359,7 @@ func (s Service) ListTokens(ctx context.Context, req *argonv1.ListTokensRequest)
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req,
+	list, next, err := resource.Page(ctx, req,
 		resource.FromSlice(tokens, func(t *argonv1.Token) string { return resource.CreationKey(t, t.GetId()) }),
 		func(*argonv1.Token) bool { return true })
 	if err != nil {

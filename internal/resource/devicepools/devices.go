@@ -25,7 +25,7 @@ func (s Service) ListHostDevices(
 	if err != nil {
 		return nil, err
 	}
-	servers, next, err := resource.Page(req, resource.ByNames(&st.Servers, ""), func(s *argonv1.Server) bool {
+	servers, next, err := resource.Page(ctx, req, resource.ByNames(&st.Servers, ""), func(s *argonv1.Server) bool {
 		return only == "" || s.GetMeta().GetId() == only
 	})
 	if err != nil {

@@ -175,7 +175,7 @@ func (s Service) ListCredentials(ctx context.Context, req *argonv1.ListCredentia
 		return nil, err
 	}
 	visible := manageable(ctx, st)
-	list, next, err := resource.Page(req, resource.ByNames(&st.Credentials, ""), func(c *argonv1.Credential) bool {
+	list, next, err := resource.Page(ctx, req, resource.ByNames(&st.Credentials, ""), func(c *argonv1.Credential) bool {
 		return visible(c) && !authn.Expired(c, s.Env.Now()) &&
 			c.GetUser() == cmp.Or(req.GetUser(), c.GetUser()) && c.GetType() == cmp.Or(req.GetType(), c.GetType())
 	})

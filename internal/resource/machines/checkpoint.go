@@ -480,7 +480,7 @@ func (s Checkpoints) ListCheckpoints(ctx context.Context, req *argonv1.ListCheck
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Checkpoints, req.GetNamePrefix()), func(c *catalogv1.Checkpoint) bool {
+	list, next, err := resource.Page(ctx, req, resource.ByNames(&st.Checkpoints, req.GetNamePrefix()), func(c *catalogv1.Checkpoint) bool {
 		return (machine == "" || c.GetMachineId() == machine) && resource.MatchesAny(c.GetState(), req.GetStates())
 	})
 	if err != nil {

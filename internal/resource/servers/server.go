@@ -39,7 +39,7 @@ func (s Service) ListServers(ctx context.Context, req *argonv1.ListServersReques
 	if err != nil {
 		return nil, err
 	}
-	list, next, err := resource.Page(req, resource.ByNames(&st.Servers, req.GetNamePrefix()), func(s *argonv1.Server) bool {
+	list, next, err := resource.Page(ctx, req, resource.ByNames(&st.Servers, req.GetNamePrefix()), func(s *argonv1.Server) bool {
 		return req.GetZone() == "" || record.InZone(s, req.GetZone())
 	})
 	servers := resource.MapViews(st, list, apiview.Server)

@@ -1,6 +1,7 @@
 package standard
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -50,7 +51,11 @@ func get(ctx context.Context, st *catalog.State, k Kind, name string) (schema.Ob
 	if !scope.Has(ref) {
 		return nil, scope.ErrNotAssigned(ref)
 	}
-	shown := k.Resource(st, resource.RightsOf(ctx, st), k.lookup(st, name))
+	r := k.lookup(st, name)
+	if err := resource.BudgetOf(ctx).Reserve(ctx, resource.ViewBytes(st, r)); err != nil {
+		return nil, err
+	}
+	shown := k.Resource(st, resource.RightsOf(ctx, st), r)
 	if shown == nil {
 		return nil, resource.NotFound(k.Name(), name)
 	}
@@ -85,11 +90,15 @@ func (s Service) list(
 	caller, scope := resource.RightsOf(ctx, st), resource.CallerScope(ctx, st)
 	// The selector applies twice: first to save work, and then because a kind may hide labels.
 	selected := func(r schema.Object) bool { return resource.HasLabels(r.GetMeta().GetLabels(), req.GetSelector()) }
+	var refused error
 	visible := func(from string) iter.Seq[schema.Object] {
 		return func(yield func(schema.Object) bool) {
 			for r := range k.from(st, from) {
 				if !selected(r) || !k.lists(r) || !scope.Has(resource.ObjectRef{Kind: k.Name(), Key: r.GetMeta().GetId()}) {
 					continue
+				}
+				if refused = resource.BudgetOf(ctx).Reserve(ctx, resource.ViewBytes(st, r)); refused != nil {
+					return
 				}
 				if shown := k.Resource(st, caller, r); shown != nil && selected(shown) && !yield(shown) {
 					return
@@ -98,12 +107,12 @@ func (s Service) list(
 		}
 	}
 	matching := resource.WithPrefix(visible, req.GetNamePrefix())
-	page, next, err := resource.Page(req, matching, matches)
+	page, next, err := resource.Page(ctx, req, matching, matches)
 	res := &argonv1.ListResourcesResponse{NextPageToken: next}
 	for _, r := range page {
 		res.Resources = append(res.Resources, schema.Wrap(r))
 	}
-	return res, err
+	return res, cmp.Or(err, refused)
 }
 
 // maxFilterValues limits the values of all fields in a filter. Each value is compared with every resource.

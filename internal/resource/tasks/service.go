@@ -34,7 +34,7 @@ func (s Service) ListTasks(ctx context.Context, req *argonv1.ListTasksRequest) (
 	for j := range st.BackupJobs.Values() {
 		all = append(all, fromJob(j))
 	}
-	list, next, err := resource.Page(req, resource.FromSlice(all, newestFirst), func(t *argonv1.Task) bool {
+	list, next, err := resource.Page(ctx, req, resource.FromSlice(all, newestFirst), func(t *argonv1.Task) bool {
 		return Readable(st, rights, t) && (!named || ownerOf(t) == record.ProjectName(project)) &&
 			resource.MatchesAny(t.GetState(), req.GetStates())
 	})

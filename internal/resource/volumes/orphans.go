@@ -36,7 +36,7 @@ func (s Service) ListOrphanedVolumes(
 		}
 		orphans = append(orphans, orphan)
 	}
-	page, next, err := resource.Page(req, resource.FromSlice(orphans, (*argonv1.OrphanedVolume).GetId),
+	page, next, err := resource.Page(ctx, req, resource.FromSlice(orphans, (*argonv1.OrphanedVolume).GetId),
 		func(*argonv1.OrphanedVolume) bool { return true })
 	if err != nil {
 		return nil, err

@@ -276,7 +276,7 @@ func (s Snapshots) ListSnapshots(ctx context.Context, req *argonv1.ListSnapshots
 		}
 		volumes = resource.FromSlice(of, func(v *catalogv1.Volume) string { return v.GetMeta().GetName() })
 	}
-	list, next, err := resource.Page(req, snapshotsOf(volumes), func(s volumeSnapshot) bool {
+	list, next, err := resource.Page(ctx, req, snapshotsOf(volumes), func(s volumeSnapshot) bool {
 		return strings.HasPrefix(s.GetName(), req.GetNamePrefix()) && resource.HasLabels(s.GetLabels(), req.GetLabels())
 	})
 	if err != nil {
