@@ -403,7 +403,7 @@ func (p *Ports) Dial(ctx context.Context, serverID string, t Target) (net.Conn, 
 func (p *Ports) dial(ctx context.Context, pub Publication, client net.Addr) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
 	defer cancel()
-	r := request{pub.Target, addressOf(client)}
+	r := p.requestFor(pub, client)
 	switch pub.ServerID {
 	case "":
 		return nil, fmt.Errorf("machine %s is not running", pub.Machine)

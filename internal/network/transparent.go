@@ -36,6 +36,15 @@ func (p *Ports) optionsOf(t Target) targetOptions {
 	return targetOptions{}
 }
 
+// requestFor returns the request for a client's connection. It has the client's address, so that the guest's server can divide
+// its connections among clients. The exception is an address that the guest would see only because of another publication.
+func (p *Ports) requestFor(pub Publication, client net.Addr) request {
+	if !pub.PreserveClientIP && p.optionsOf(pub.Target).preserveClientIP {
+		return request{Target: pub.Target}
+	}
+	return request{pub.Target, addressOf(client)}
+}
+
 // dialer returns the dialer for a connection to a local guest. Other servers are not trusted to choose
 // the source address unless the port has the option.
 func (p *Ports) dialer(r request, guest string) *net.Dialer {

@@ -77,11 +77,16 @@ func (l networkLab) inApp(app, script string) string {
 // await repeats a script in an app until its output contains want.
 func (l networkLab) await(app, script, want string) {
 	l.T.Helper()
+	l.awaitOutput(app+": "+script, want, func() string { return l.inApp(app, script) })
+}
+
+func (l networkLab) awaitOutput(what, want string, run func() string) {
+	l.T.Helper()
 	last := ""
-	l.Eventually(fmt.Sprintf("%q in %s prints %q", script, app, want), func() bool {
-		if out := l.inApp(app, script); out != last {
+	l.Eventually(fmt.Sprintf("%s returns %q", what, want), func() bool {
+		if out := run(); out != last {
 			last = out
-			l.T.Logf("%s: %s: %q", app, script, out)
+			l.T.Logf("%s: %q", what, out)
 		}
 		return strings.Contains(last, want)
 	})
@@ -89,7 +94,7 @@ func (l networkLab) await(app, script, want string) {
 
 func (l networkLab) awaitPage(address, want string) {
 	l.T.Helper()
-	l.Eventually(address+" serves "+want, func() bool { return strings.Contains(l.Get("http://"+address), want) })
+	l.awaitOutput(address, want, func() string { return l.Get("http://" + address) })
 }
 
 func fetchPage(address string) string {
