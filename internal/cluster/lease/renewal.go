@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -159,11 +160,18 @@ func (k *leaseRenewer) closeStream() {
 
 // renew makes one attempt to renew the lease. After an error, the stream is unusable. The error
 // io.EOF means that the voter has redirected this server to another voter.
-func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, b *termBinding, id clientv3.LeaseID, times leaseTimes) (err error) {
+//
+// The request does not wait for the check of the binding, which needs the voters' disks. While those hang, no renewal
+// counts, but the lease does not expire either, so the server keeps its workloads.
+func (r *renewalStream) renew(leases etcdserverpb.LeaseClient, b *termBinding, id clientv3.LeaseID, times leaseTimes) error {
 	defer time.AfterFunc(times.ttl, r.cancel).Stop()
-	if err := b.check(r.ctx, times.attempt); err != nil {
-		return err
-	}
+	checked := make(chan error)
+	go func() { checked <- b.check(r.ctx, times.attempt) }()
+	err := r.keepAlive(leases, id)
+	return cmp.Or(<-checked, err)
+}
+
+func (r *renewalStream) keepAlive(leases etcdserverpb.LeaseClient, id clientv3.LeaseID) (err error) {
 	if r.stream == nil {
 		if r.stream, err = leases.LeaseKeepAlive(r.ctx); err != nil {
 			return err
