@@ -107,6 +107,7 @@ test("run an app, follow its logs, open a shell, update it and roll back", async
   await expectState(page, "running");
   await perform(page, "Roll back");
   await expect(page.getByRole("log").locator("div").last()).toContainText(markup);
+  await expectState(page, "running"); // The rollback would end a shell.
   await link(page, "Shell").click();
   await submit(page, { Command: "/busybox sh" });
   await expectShell(page);
