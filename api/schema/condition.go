@@ -2,6 +2,7 @@ package schema
 
 import (
 	"cmp"
+	"fmt"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -23,6 +24,15 @@ func Condition(r Object, conditionType string) *argonv1.Condition {
 		}
 	}
 	return nil
+}
+
+// Failure returns an error that says why a resource has failed, or nil if it has not.
+func Failure(r Object) error {
+	failed := Condition(r, Failed)
+	if !failed.GetHolds() {
+		return nil
+	}
+	return fmt.Errorf("%s %s: %s", Noun(KindOf(r)), r.GetMeta().GetName(), failed.GetMessage())
 }
 
 // SetConditions sets the conditions of a resource. The arguments say what the resource is waiting for and why it has

@@ -41,6 +41,8 @@ type fakeAPI struct {
 	argonv1connect.UnimplementedResourceServiceHandler
 	argonv1connect.UnimplementedEventServiceHandler
 
+	// volumeFailure is the reason why a busy volume has failed.
+	volumeFailure string
 	// listed is the last ListResources request.
 	listed   *argonv1.ListResourcesRequest
 	mu       sync.Mutex
@@ -157,6 +159,7 @@ func (f *fakeAPI) getVolume(r *argonv1.GetResourceRequest) (*argonv1.GetResource
 	if f.busy > 0 {
 		f.busy--
 		v.Status.RollbackTo, v.Status.Scrub.Finished, v.Status.Flattening = 1, 4, true
+		schema.SetConditions(v, "busy", f.volumeFailure)
 	}
 	return respond(&argonv1.GetResourceResponse{Resource: schema.Wrap(v)})
 }

@@ -102,13 +102,13 @@ func remaining(r schema.Object, goal string) (string, error) {
 		}
 		return path + " is not " + value, nil
 	}
-	switch failed := schema.Condition(r, schema.Failed); {
+	switch failure := schema.Failure(r); {
 	case !slices.Contains([]string{schema.Ready, schema.Failed, goalRemoved}, goal):
 		return "", fmt.Errorf("invalid goal %q (want ready, failed, removed or FIELD=VALUE)", goal)
 	case schema.Condition(r, goal).GetHolds():
 		return "", nil
-	case goal == schema.Ready && failed.GetHolds():
-		return "", fmt.Errorf("%s %s: %s", schema.Noun(schema.KindOf(r)), r.GetMeta().GetName(), failed.GetMessage())
+	case goal == schema.Ready && failure != nil:
+		return "", failure
 	}
 	return cmp.Or(schema.Condition(r, schema.Ready).GetMessage(), "not "+goal), nil
 }

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/session"
 	"github.com/argon-cluster/argon/internal/host/backoff"
@@ -68,7 +69,7 @@ func RemoveBase(
 }
 
 // pollGone waits until an object no longer exists, and shows the progress of the volumes that must
-// be flattened first.
+// be flattened first. It returns an error if the volume that it is waiting for has failed.
 func pollGone(
 	ctx context.Context, sess *session.Session, c *client.Client, what string, waitsFor []string, gone func() (bool, error),
 ) error {
@@ -80,10 +81,11 @@ func pollGone(
 		}
 		for _, name := range waitsFor {
 			res, err := client.Get[*argonv1.Volume](ctx, c, name)
-			if err == nil && len(res.GetStatus().GetActivity()) > 0 {
-				p.Set(what + ": volume " + name + ": " + strings.Join(res.GetStatus().GetActivity(), "; "))
-				break
+			if err != nil || !res.GetStatus().GetFlattening() {
+				continue
 			}
+			p.Set(what + ": volume " + name + ": " + strings.Join(res.GetStatus().GetActivity(), "; "))
+			return false, schema.Failure(res)
 		}
 		return false, nil
 	})

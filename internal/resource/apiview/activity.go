@@ -135,10 +135,19 @@ func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 		}
 		lines = append(lines, line)
 	}
-	if len(record.DamagedRanges(v)) > 0 && !v.GetRemoving() {
-		lines = append(lines, "flattening stops at damaged data: "+driver.DamageAdvice(v).GetText())
+	if problem := FlattenProblem(v); problem != "" {
+		lines = append(lines, problem)
 	}
 	return lines
+}
+
+// FlattenProblem reports why the flattening of a volume may never finish without the user's help, or returns "".
+// The replicas keep trying, because the base may still be repaired.
+func FlattenProblem(v *catalogv1.Volume) string {
+	if !v.GetBase().GetFlattening() || v.GetRemoving() || len(record.DamagedRanges(v)) == 0 {
+		return ""
+	}
+	return "flattening stops at damaged data: " + driver.DamageAdvice(v).GetText()
 }
 
 func replicaName(st *catalog.State, v *catalogv1.Volume, id uint32) string {

@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/resource/resourcetest"
 )
 
@@ -45,6 +46,9 @@ func TestActivity(t *testing.T) {
 	v.DamagedRanges = []*argonv1.DamagedRange{{End: 4096}}
 	if got := strings.Join(activity(st, v), "\n"); !strings.Contains(got, "flattening stops at damaged data: bytes 0-4095") {
 		t.Errorf("the activity does not explain the wait:\n%s", got)
+	}
+	if schema.Failure(Volume(st, v)) == nil {
+		t.Error("a volume whose flattening has stopped has not failed")
 	}
 	st.Images.Get("I").SizeBytes = 4 << 30
 	v.Replicas[0].State = creating

@@ -49,6 +49,8 @@ func TestDetachedOutcomes(t *testing.T) {
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, running, `scrub{requested:2 finished:1}`},
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, failed, `scrub{requested:2 finished:2 unresolved:1}`},
 		{argonv1connect.VolumeServiceFlattenVolumeProcedure, running, `base{flattening:true}`},
+		{argonv1connect.VolumeServiceFlattenVolumeProcedure, failed, `base{flattening:true} damaged_ranges{end:4096}`},
+		{argonv1connect.VolumeServiceFlattenVolumeProcedure, succeeded, `damaged_ranges{end:4096}`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", running, `move{store:"2"}`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", succeeded, `store_name:"2"`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", canceled, `store_name:"1"`},

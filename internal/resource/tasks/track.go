@@ -195,6 +195,10 @@ func trackFlatten(st *catalog.State, t *argonv1.Task) {
 		end(t, succeeded, "flattened")
 		return
 	}
+	if problem := apiview.FlattenProblem(v); problem != "" {
+		end(t, failed, problem)
+		return
+	}
 	var done, total uint64
 	for _, r := range v.GetReplicas() {
 		if total += v.GetSizeBytes(); r.GetBased() {
