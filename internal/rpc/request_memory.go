@@ -79,7 +79,8 @@ func (b *callBudget) reserveRequest(ctx context.Context, c auditedCall) error {
 	for _, named := range namedObjects(request, permissionFor(c.procedure, request)) {
 		if env := b.api.local.Env(); env != nil && named.Kind == catalog.KindApp {
 			st := env.CachedState(ctx)
-			cost = max(cost, min(resource.ViewBytes(st, catalog.Named(&st.Apps, named.Name)), maxCharge))
+			app := catalog.NamedIn(&st.Apps, st.Project(), named.Name)
+			cost = max(cost, min(resource.ViewBytes(st, app), maxCharge))
 		}
 	}
 	return b.Reserve(ctx, cost)
