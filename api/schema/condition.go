@@ -26,7 +26,7 @@ func Condition(r Object, conditionType string) *argonv1.Condition {
 	return nil
 }
 
-// Failure returns an error that says why a resource has failed, or nil if it has not.
+// Failure returns an error that describes why a resource has failed, or nil if it has not.
 func Failure(r Object) error {
 	failed := Condition(r, Failed)
 	if !failed.GetHolds() {
