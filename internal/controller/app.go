@@ -103,7 +103,7 @@ func (p *Planner) service(app *catalogv1.App, instances map[uint32]*catalogv1.Ma
 		switch starts := running && !record.ToRun(m); {
 		case m == nil:
 			problem = cmp.Or(problem, p.attempt(place.Number, func() string { return p.createInstance(app, place) }))
-		case m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED: // the instance is recreated once it is gone
+		case record.ToRemove(m): // the instance is recreated once it is gone
 		case starts && denied != nil:
 			p.wait()
 			problem = cmp.Or(problem, fmt.Sprintf("start instance %d: %v", place.Number, denied))
@@ -327,7 +327,7 @@ func (p *Planner) syncInstance(app *catalogv1.App, m *catalogv1.Machine) *catalo
 }
 
 func (p *Planner) removeInstance(m *catalogv1.Machine) {
-	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+	if record.ToRemove(m) {
 		return
 	}
 	next := proto.CloneOf(m)

@@ -439,6 +439,28 @@ func TestJob(t *testing.T) {
 	}
 }
 
+// A task's server may already have begun to delete it, so its removal is final.
+func TestJobDoesNotReviveRemovedTask(t *testing.T) {
+	for _, desired := range []argonv1.DesiredState{
+		argonv1.DesiredState_DESIRED_STATE_RUNNING, argonv1.DesiredState_DESIRED_STATE_STOPPED,
+	} {
+		app := jobApp(&argonv1.Job{Tasks: 1})
+		app.Desired, app.Run = desired, 1
+		f := newFixture("a")
+		f.Apps.Put("g", app)
+		task := f.machine("t", "", argonv1.DesiredState_DESIRED_STATE_REMOVED, argonv1.MachineState_MACHINE_STATE_STOPPED)
+		task.InstanceOf = &argonv1.InstanceOf{AppId: "g", Number: 1, Run: 1}
+		f.Relink()
+		for _, a := range Plan(f.State, noon, f.watched(noon), map[string]bool{}) {
+			for _, r := range a.Put {
+				if m, ok := r.(*catalogv1.Machine); ok && !record.ToRemove(m) {
+					t.Errorf("job is %v: %s", desired, a.Why)
+				}
+			}
+		}
+	}
+}
+
 // A cron job starts a new run at each scheduled time in its time zone.
 func TestCronJob(t *testing.T) {
 	r := newAppCluster(t, jobApp(&argonv1.Job{Tasks: 2, Schedule: "30 14 * * *", TimeZone: "Europe/Berlin"}), "a", "b")

@@ -45,6 +45,8 @@ func (p *Planner) job(app *catalogv1.App, instances map[uint32]*catalogv1.Machin
 		case was == appplan.TaskFailed:
 			ended++
 			failed++
+		case record.ToRemove(m): // the task is recreated once it is gone
+			active++
 		case app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			if m != nil {
 				p.syncInstance(app, m)

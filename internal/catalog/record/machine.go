@@ -131,6 +131,11 @@ func ToSuspend(m *catalogv1.Machine) bool {
 	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_SUSPENDED
 }
 
+// ToRemove reports whether a machine is being removed. That desired state is final.
+func ToRemove(m *catalogv1.Machine) bool {
+	return m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED
+}
+
 // KeepsMemory reports whether a machine will resume from saved memory. If so, its hardware must
 // stay consistent with that memory.
 func KeepsMemory(m *catalogv1.Machine) bool { return ToSuspend(m) || m.GetRun().GetResume() != nil }

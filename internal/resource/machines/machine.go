@@ -128,7 +128,7 @@ func (s Service) updateMachineTxn(
 		if !ok {
 			return resource.NotFound("machine", name)
 		}
-		if old.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
+		if record.ToRemove(old) {
 			return resource.Errorf(resource.ReasonBeingRemoved, "%s is being removed", resource.Object{Kind: "machine", Name: name})
 		}
 		if err := rejectInstance(old); err != nil {

@@ -134,7 +134,7 @@ func planTarget(st *catalog.State, txn *catalog.Txn, a *catalogv1.FloatingIP) er
 	}
 	txn.Touch(m) // This conflicts with another floating IP that takes the same ports.
 	name := m.GetMeta().GetName()
-	if m.GetRun().GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED || appplan.IsSurplus(st, m) {
+	if record.ToRemove(m) || appplan.IsSurplus(st, m) {
 		return resource.Errorf(resource.ReasonBeingRemoved, "%s: %s %s is being removed", is, record.Noun(m), name)
 	}
 	if why := unreachable(st, a, m); why != "" {
