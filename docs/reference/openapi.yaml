@@ -7322,6 +7322,10 @@ components:
       type: string
     ReplicaUsage:
       properties:
+        baseDamaged:
+          description: The last step of flattening has failed, because data in the
+            base is damaged.
+          type: boolean
         flattenedBytes:
           description: The progress of flattening, in bytes of the volume.
           format: protobuf-uint64

@@ -159,6 +159,9 @@ func (f *fakeAPI) getVolume(r *argonv1.GetResourceRequest) (*argonv1.GetResource
 	if f.busy > 0 {
 		f.busy--
 		v.Status.RollbackTo, v.Status.Scrub.Finished, v.Status.Flattening = 1, 4, true
+		if f.volumeFailure != "" {
+			v.Status.Move, v.Status.DamagedRanges = &argonv1.VolumeMove{Store: "big"}, []*argonv1.DamagedRange{{End: 4096}}
+		}
 		schema.SetConditions(v, "busy", f.volumeFailure)
 	}
 	return respond(&argonv1.GetResourceResponse{Resource: schema.Wrap(v)})

@@ -98,9 +98,9 @@ func TestSnapshotCommands(t *testing.T) {
 	}
 }
 
-func TestWaitForFlatteningEndsAtFailure(t *testing.T) {
-	for _, command := range []string{"volume flatten db", "snapshot rm db monday --flatten"} {
-		f := &fakeAPI{busy: 4, volumeFailure: "flattening stops at damaged data"}
+func TestWaitForCopyEndsAtDamage(t *testing.T) {
+	for _, command := range []string{"volume flatten db", "snapshot rm db monday --flatten", "volume move db --store big"} {
+		f := &fakeAPI{busy: 4, volumeFailure: "stops at damaged data"}
 		r := runArgon(serveFake(t, f), "", strings.Fields(command)...)
 		if r.code == 0 || !strings.Contains(r.err, f.volumeFailure) {
 			t.Errorf("%s: %+v", command, r)

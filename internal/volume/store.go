@@ -103,6 +103,8 @@ type Used struct {
 	// Flattened is the progress of flattening: how many bytes of the volume have been copied from
 	// the base.
 	Flattened uint64
+	// BaseDamaged is set while damage in the base stops flattening.
+	BaseDamaged bool
 }
 
 // AttachRequest identifies the volume to attach. It also holds the state that the caller saw when

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -25,6 +26,7 @@ func TestCephVolumes(t *testing.T) {
 		run  func(*testing.T, *harness.Cluster)
 	}{
 		{"move", cephMove},
+		{"move of damaged data", cephMoveDamaged},
 		{"machine", cephMachine},
 		{"app", cephApp},
 		{"snapshots and streams", cephSnapshots},
@@ -172,6 +174,23 @@ func cephMove(t *testing.T, c *harness.Cluster) {
 		fioVerify(t, uri, pattern, "--verify_only")
 	}
 	c.Argon(s, "volume", "scrub", "moving", "--wait")
+}
+
+// cephMoveDamaged moves a volume whose only replica is corrupt. The command must not wait forever.
+func cephMoveDamaged(t *testing.T, c *harness.Cluster) {
+	s, file := c.S(1), filepath.Join(t.TempDir(), "in.raw")
+	must(t, os.WriteFile(file, bytes.Repeat([]byte("data"), 1<<18), 0o600))
+	c.Argon(s, "volume", "import", "rotten", file, "--format", "raw", "--store", "mirror", "--replicas", "1")
+	v, err := c.Volume(s, "rotten")
+	must(t, err)
+	for _, server := range c.Servers() {
+		layers, _ := filepath.Glob(filepath.Join(server.Dir, "volumes", v.GetMeta().GetId(), "*", "layer-*.data"))
+		for _, layer := range layers {
+			corruptFile(t, layer, 1<<16, 16)
+		}
+	}
+	operator{c}.refuses("volume move rotten --store big", "the move stops at damaged data: bytes 65536-69631")
+	c.Argon(s, "volume", "rm", "rotten", "--yes")
 }
 
 // TestCephServerLoss loses servers that run a monitor and an OSD, and are a volume's primary.

@@ -2385,7 +2385,9 @@ type ReplicaUsage struct {
 	// The progress of flattening, in bytes of the volume.
 	FlattenedBytes uint64 `protobuf:"varint,5,opt,name=flattened_bytes,json=flattenedBytes,proto3" json:"flattened_bytes,omitempty"`
 	// The volume had no record before the replica was measured.
-	Orphaned      bool `protobuf:"varint,6,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
+	Orphaned bool `protobuf:"varint,6,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
+	// The last step of flattening has failed, because data in the base is damaged.
+	BaseDamaged   bool `protobuf:"varint,7,opt,name=base_damaged,json=baseDamaged,proto3" json:"base_damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2458,6 +2460,13 @@ func (x *ReplicaUsage) GetFlattenedBytes() uint64 {
 func (x *ReplicaUsage) GetOrphaned() bool {
 	if x != nil {
 		return x.Orphaned
+	}
+	return false
+}
+
+func (x *ReplicaUsage) GetBaseDamaged() bool {
+	if x != nil {
+		return x.BaseDamaged
 	}
 	return false
 }
@@ -2736,7 +2745,7 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x03 \x01(\x04R\n" +
 	"totalBytes\x124\n" +
 	"\astarted\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\astarted\x12\x1a\n" +
-	"\bsnapshot\x18\x05 \x01(\tR\bsnapshot\"\xd5\x01\n" +
+	"\bsnapshot\x18\x05 \x01(\tR\bsnapshot\"\xf8\x01\n" +
 	"\fReplicaUsage\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1d\n" +
 	"\n" +
@@ -2745,7 +2754,8 @@ const file_argon_v1_volume_proto_rawDesc = "" +
 	"used_bytes\x18\x03 \x01(\x04R\tusedBytes\x12%\n" +
 	"\x0esnapshot_bytes\x18\x04 \x01(\x04R\rsnapshotBytes\x12'\n" +
 	"\x0fflattened_bytes\x18\x05 \x01(\x04R\x0eflattenedBytes\x12\x1a\n" +
-	"\borphaned\x18\x06 \x01(\bR\borphaned\"W\n" +
+	"\borphaned\x18\x06 \x01(\bR\borphaned\x12!\n" +
+	"\fbase_damaged\x18\a \x01(\bR\vbaseDamaged\"W\n" +
 	"\fDamagedRange\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\rR\n" +
 	"snapshotId\x12\x14\n" +

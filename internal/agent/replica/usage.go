@@ -106,7 +106,7 @@ func shouldReport(known, now *argonv1.Usage) bool {
 		k := known.GetReplicas()[i]
 		if k.GetVolumeId() != r.GetVolumeId() || k.GetReplicaId() != r.GetReplicaId() || k.GetOrphaned() != r.GetOrphaned() ||
 			differsNotably(k.GetUsedBytes(), r.GetUsedBytes()) || differsNotably(k.GetSnapshotBytes(), r.GetSnapshotBytes()) ||
-			differsNotably(k.GetFlattenedBytes(), r.GetFlattenedBytes()) {
+			differsNotably(k.GetFlattenedBytes(), r.GetFlattenedBytes()) || k.GetBaseDamaged() != r.GetBaseDamaged() {
 			return true
 		}
 	}

@@ -121,7 +121,8 @@ func (s Space) Measure() (*argonv1.Usage, error) {
 				continue // removed concurrently
 			}
 			u.Replicas = append(u.Replicas, &argonv1.ReplicaUsage{
-				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots, FlattenedBytes: used.Flattened,
+				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots,
+				FlattenedBytes: used.Flattened, BaseDamaged: used.BaseDamaged,
 			})
 		}
 	}

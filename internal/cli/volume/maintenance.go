@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/client"
 	"github.com/argon-cluster/argon/internal/cli/cliflag"
 	"github.com/argon-cluster/argon/internal/cli/command"
@@ -74,14 +73,9 @@ image or snapshot can be removed.`,
 		}
 		view := res.GetVolume()
 		if !noWait {
-			view, err = watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool {
-				return !v.GetStatus().GetFlattening() || schema.Failure(v) != nil
-			})
+			view, err = watch.VolumeCopy(ctx, sess, c, args[0], (*argonv1.VolumeStatus).GetFlattening)
 			if err != nil {
 				return err
-			}
-			if view.GetStatus().GetFlattening() {
-				return schema.Failure(view)
 			}
 		}
 		return printVolume(sess, *f, view)

@@ -49,7 +49,7 @@ To cancel a move, move the volume to the store that it is still in.`,
 		if noWait {
 			return printVolume(sess, *f, res.GetResource().GetVolume())
 		}
-		view, err := watch.Volume(ctx, sess, c, args[0], func(v *argonv1.Volume) bool { return v.GetStatus().GetMove() == nil })
+		view, err := watch.VolumeCopy(ctx, sess, c, args[0], func(s *argonv1.VolumeStatus) bool { return s.GetMove() != nil })
 		if err != nil {
 			return err
 		}

@@ -33,6 +33,20 @@ func Volume(
 	return v, err
 }
 
+// VolumeCopy waits while copying reports that a volume's data is being copied. It returns an error if the copy has
+// failed at damaged data. The cluster overcomes other failures by trying again.
+func VolumeCopy(
+	ctx context.Context, sess *session.Session, c *client.Client, name string, copying func(*argonv1.VolumeStatus) bool,
+) (*argonv1.Volume, error) {
+	v, err := Volume(ctx, sess, c, name, func(v *argonv1.Volume) bool {
+		return !copying(v.GetStatus()) || len(v.GetStatus().GetDamagedRanges()) > 0 && schema.Failure(v) != nil
+	})
+	if err == nil && copying(v.GetStatus()) {
+		return nil, schema.Failure(v)
+	}
+	return v, err
+}
+
 // Poll calls done until it returns true or an error. Like Until, it outlasts a short outage of the server.
 func Poll(ctx context.Context, done func() (bool, error)) error {
 	return reconnecting(ctx, watchOutage, func() (connected bool, err error) {

@@ -3,6 +3,7 @@ package apiview
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -135,7 +136,7 @@ func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 		}
 		lines = append(lines, line)
 	}
-	if problem := FlattenProblem(v); problem != "" {
+	if problem := FlattenProblem(st, v); problem != "" {
 		lines = append(lines, problem)
 	}
 	return lines
@@ -143,11 +144,23 @@ func flattening(st *catalog.State, v *catalogv1.Volume) []string {
 
 // FlattenProblem reports why the flattening of a volume may never finish without the user's help, or returns "".
 // The replicas keep trying, because the base may still be repaired.
-func FlattenProblem(v *catalogv1.Volume) string {
-	if !v.GetBase().GetFlattening() || v.GetRemoving() || len(record.DamagedRanges(v)) == 0 {
+func FlattenProblem(st *catalog.State, v *catalogv1.Volume) string {
+	stopped := slices.ContainsFunc(v.GetReplicas(), func(r *argonv1.Replica) bool {
+		return placement.ReplicaUsage(st, v, r).GetBaseDamaged()
+	})
+	if !v.GetBase().GetFlattening() || !stopped || v.GetRemoving() || len(record.DamagedRanges(v)) == 0 {
 		return ""
 	}
 	return "flattening stops at damaged data: " + driver.DamageAdvice(v).GetText()
+}
+
+// MoveProblem is like FlattenProblem, for a move to another store. A move reads all of the volume's current content.
+func MoveProblem(v *catalogv1.Volume) string {
+	current := func(d *argonv1.DamagedRange) bool { return d.GetSnapshotId() == 0 }
+	if v.GetMove() == nil || v.GetRemoving() || !slices.ContainsFunc(v.GetDamagedRanges(), current) {
+		return ""
+	}
+	return "the move stops at damaged data: " + driver.DamageAdvice(v).GetText()
 }
 
 func replicaName(st *catalog.State, v *catalogv1.Volume, id uint32) string {

@@ -44,6 +44,10 @@ func TestActivity(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	v.DamagedRanges = []*argonv1.DamagedRange{{End: 4096}}
+	if err := schema.Failure(Volume(st, v)); err != nil {
+		t.Errorf("damage in the clone's own data has failed its flattening: %v", err)
+	}
+	st.Usage.Get("a").GetReplicas()[0].BaseDamaged = true
 	if got := strings.Join(activity(st, v), "\n"); !strings.Contains(got, "flattening stops at damaged data: bytes 0-4095") {
 		t.Errorf("the activity does not explain the wait:\n%s", got)
 	}

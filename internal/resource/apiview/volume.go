@@ -23,7 +23,7 @@ func Volume(st *catalog.State, v *catalogv1.Volume) *argonv1.Volume {
 	if id := v.GetCheckpointId(); id != "" {
 		out.Meta.ManagedBy = "checkpoint " + cmp.Or(st.Checkpoints.Get(id).GetMeta().GetName(), id)
 	}
-	failure := cmp.Or(v.GetMove().GetProblem(), v.GetRestore().GetProblem(), FlattenProblem(v))
+	failure := cmp.Or(MoveProblem(v), v.GetMove().GetProblem(), v.GetRestore().GetProblem(), FlattenProblem(st, v))
 	schema.SetConditions(out, volumeProgress(v, out.GetStatus()), failure)
 	return out
 }

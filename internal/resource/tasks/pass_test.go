@@ -49,9 +49,11 @@ func TestDetachedOutcomes(t *testing.T) {
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, running, `scrub{requested:2 finished:1}`},
 		{argonv1connect.VolumeServiceScrubVolumeProcedure, failed, `scrub{requested:2 finished:2 unresolved:1}`},
 		{argonv1connect.VolumeServiceFlattenVolumeProcedure, running, `base{flattening:true}`},
-		{argonv1connect.VolumeServiceFlattenVolumeProcedure, failed, `base{flattening:true} damaged_ranges{end:4096}`},
+		{argonv1connect.VolumeServiceFlattenVolumeProcedure, running, `base{flattening:true} damaged_ranges{end:4096}`},
+		{argonv1connect.VolumeServiceFlattenVolumeProcedure, failed, `meta{id:"x"} replicas{id:1 server_id:"a"} base{flattening:true} damaged_ranges{end:4096}`},
 		{argonv1connect.VolumeServiceFlattenVolumeProcedure, succeeded, `damaged_ranges{end:4096}`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", running, `move{store:"2"}`},
+		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", failed, `move{store:"2"} damaged_ranges{end:4096}`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", succeeded, `store_name:"2"`},
 		{argonv1connect.ResourceServiceUpdateResourceProcedure + "#volume", canceled, `store_name:"1"`},
 		{argonv1connect.SnapshotServiceRollBackProcedure, running, `rollback_to:1`},
@@ -68,6 +70,7 @@ func TestDetachedOutcomes(t *testing.T) {
 			st.Apps.Put("x", parse(t, &catalogv1.App{}, c.subject))
 		case catalog.KindVolume:
 			st.Volumes.Put("x", parse(t, &catalogv1.Volume{}, c.subject))
+			st.Usage.Put("a", parse(t, &argonv1.Usage{}, `replicas{volume_id:"x" replica_id:1 base_damaged:true}`))
 		}
 		if got := advance(st, task); got.GetState() != c.want {
 			t.Errorf("with %s: got %v, want %v", c.subject, got, c.want)

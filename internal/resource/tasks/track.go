@@ -195,7 +195,7 @@ func trackFlatten(st *catalog.State, t *argonv1.Task) {
 		end(t, succeeded, "flattened")
 		return
 	}
-	if problem := apiview.FlattenProblem(v); problem != "" {
+	if problem := apiview.FlattenProblem(st, v); problem != "" {
 		end(t, failed, problem)
 		return
 	}
@@ -219,6 +219,10 @@ func beginMove(_ *catalog.State, t *argonv1.Task, response any) bool {
 func trackMove(st *catalog.State, t *argonv1.Task) {
 	switch v := st.Volumes.Get(t.GetSubjectId()); t.GetAttempt() {
 	case v.GetMove().GetStore():
+		if problem := apiview.MoveProblem(v); problem != "" {
+			end(t, failed, problem)
+			return
+		}
 		setProgress(t, cmp.Or(v.GetMove().GetProblem(), "copying"), st.VolumeStatus.Get(t.GetSubjectId()).GetMovedBytes(), v.GetSizeBytes())
 	case driver.StoreName(v):
 		end(t, succeeded, "moved to store "+driver.StoreName(v))

@@ -24,6 +24,8 @@ type cursor struct {
 	// drained is set when a pass over the layer's regions has found nothing left to move to the
 	// layer below.
 	drained bool
+	// damaged is set if the last step of flattening has failed at damaged data.
+	damaged bool
 }
 
 // Compactable reports whether any adjacent layers have no snapshot between them.

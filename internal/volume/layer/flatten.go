@@ -11,13 +11,13 @@ import (
 // Based reports whether the replica has a base.
 func (f *Files) Based() bool { return f.sb.Load().Base != BaseRef{} }
 
-// Flattened returns CopyDown's progress since the replica was opened, in bytes. It must not be
-// called concurrently with CopyDown.
-func (f *Files) Flattened() uint64 {
+// Flattened returns CopyDown's progress since the replica was opened, in bytes, and whether damage in
+// the base has stopped it. It must not be called concurrently with CopyDown.
+func (f *Files) Flattened() (bytes uint64, baseDamaged bool) {
 	if !f.Based() {
-		return 0
+		return 0, false
 	}
-	return uint64(min(int64(f.flattening.region)*f.geometry().region, f.Size()))
+	return uint64(min(int64(f.flattening.region)*f.geometry().region, f.Size())), f.flattening.damaged
 }
 
 // flattenRegions bounds the regions that one flatten step scans. It is large because holes in the
@@ -40,6 +40,7 @@ func (f *Files) CopyDown() (done bool, err error) {
 	if err == nil {
 		err = f.copyDown(c, f.geometry().spans(missing))
 	}
+	f.flattening.damaged = errors.Is(err, volume.ErrDamaged)
 	if err != nil {
 		return false, fmt.Errorf("replica %s: copy from base: %w", f.dir, err)
 	}

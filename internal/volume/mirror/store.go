@@ -89,7 +89,7 @@ func (s *Store) Used(volumeID string, replicaID uint32) (u volume.Used, err erro
 		return u, err
 	}
 	u.Bytes, u.Snapshots, err = r.Usage()
-	u.Flattened = r.Flattened()
+	u.Flattened, u.BaseDamaged = r.Flattened()
 	return u, err
 }
 

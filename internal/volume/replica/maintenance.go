@@ -135,8 +135,8 @@ func (r *Replica) copyDown() (whole bool, err error) {
 	return r.files.CopyDown()
 }
 
-// Flattened returns the progress of Flatten, in bytes of the volume.
-func (r *Replica) Flattened() uint64 {
+// Flattened returns the progress of Flatten, in bytes of the volume, and whether damage in the base has stopped it.
+func (r *Replica) Flattened() (bytes uint64, baseDamaged bool) {
 	r.maintenance.Lock()
 	defer r.maintenance.Unlock()
 	return r.files.Flattened()

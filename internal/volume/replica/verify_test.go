@@ -137,6 +137,9 @@ func TestRepairLeavesTheBaseAlone(t *testing.T) {
 	if _, err := d.get("clone").Flatten(t.Context()); !errors.Is(err, volume.ErrDamaged) {
 		t.Errorf("flattening with a damaged base: %v", err)
 	}
+	if _, baseDamaged := d.get("clone").Flattened(); !baseDamaged {
+		t.Error("the clone does not report why flattening has stopped")
+	}
 	if err := clone.Repair(1, whole, 0, false); !errors.Is(err, volume.ErrDamaged) || !d.get("v").NeedsScrub() {
 		t.Errorf("repairing the base through the clone: %v", err)
 	}
