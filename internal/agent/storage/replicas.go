@@ -113,19 +113,7 @@ func (s Space) Retire(name string, holdsReplicas bool) error {
 // Measure implements agentreplica.Space.
 func (s Space) Measure() (*argonv1.Usage, error) {
 	u := &argonv1.Usage{ReserveBytes: host.ReservedBytes, Disks: s.disks.host.Measure(), Shares: s.shares()}
-	list := s.store.List()
-	for _, volumeID := range slices.Sorted(maps.Keys(list)) { // placement.ReplicaUsage relies on this order.
-		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {
-			used, err := s.store.Used(volumeID, id)
-			if err != nil {
-				continue // removed concurrently
-			}
-			u.Replicas = append(u.Replicas, &argonv1.ReplicaUsage{
-				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots,
-				FlattenedBytes: used.Flattened, BaseDamaged: used.BaseDamaged,
-			})
-		}
-	}
+	u.Replicas = MeasureReplicas(s.store)
 	var err error
 	if s.work != nil {
 		u.LinkBytesPerSecond = s.work.LinkSpeed()
@@ -135,6 +123,24 @@ func (s Space) Measure() (*argonv1.Usage, error) {
 	}
 	u.ImagesBytes, err = diskUsage(s.images)
 	return u, err
+}
+
+// MeasureReplicas returns the usage of a store's replicas on this server.
+func MeasureReplicas(store volume.Store) (usage []*argonv1.ReplicaUsage) {
+	list := store.List()
+	for _, volumeID := range slices.Sorted(maps.Keys(list)) { // placement.ReplicaUsage relies on this order.
+		for _, id := range slices.Sorted(slices.Values(list[volumeID])) {
+			used, err := store.Used(volumeID, id)
+			if err != nil {
+				continue // removed concurrently
+			}
+			usage = append(usage, &argonv1.ReplicaUsage{
+				VolumeId: volumeID, ReplicaId: id, UsedBytes: used.Bytes, SnapshotBytes: used.Snapshots,
+				FlattenedBytes: used.Flattened, BaseDamaged: used.BaseDamaged,
+			})
+		}
+	}
+	return usage
 }
 
 // diskUsage returns the disk space allocated to the files in a directory.

@@ -228,7 +228,7 @@ func (d *daemon) newAgent() (*agent.Agent, error) {
 	}
 	a := agent.New(agent.Options{
 		ServerID: d.id, Store: env.Store, View: env.View, Now: time.Now, Log: env.Log, Dirs: dirs, ImagePath: d.images.VerifiedPath,
-		Gate: stub{}, Space: stub{}, Ports: stub{}, Networks: stub{}, Seeds: stub{}, Transport: d.peers,
+		Gate: stub{}, Space: space{stores}, Ports: stub{}, Networks: stub{}, Seeds: stub{}, Transport: d.peers,
 		Volumes: driver, Replicas: storage.NewReplicas(stores, d.mirror, d.disks, d.path("leftovers")),
 		Images:      images{imagestore.Store{Images: d.images, Apps: apps, Replicas: d.disks.Replicas()}, d.cluster},
 		Hypervisors: hypervisor.NewRegistry(machines{&d.machines}, containers{&d.containers}),

@@ -14,6 +14,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/agent/storage"
 	agentvolume "github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
@@ -27,12 +28,10 @@ import (
 
 const diskBytes = 100 << 30
 
-// stub implements the agent's lease gate, disk measurements, ports, networks and cloud-init seeds.
+// stub implements the agent's lease gate, ports, networks and cloud-init seeds.
 type stub struct{}
 
 func (stub) Allowed(int64) bool               { return true }
-func (stub) Disks() []*argonv1.Disk           { return []*argonv1.Disk{{Encrypted: true}} }
-func (stub) Retire(string, bool) error        { return nil }
 func (stub) Close(string)                     {}
 func (stub) Release(*catalogv1.Machine) error { return nil }
 
@@ -46,9 +45,15 @@ func (stub) Plug(*catalogv1.Machine, *argonv1.NetworkInterface, hypervisor.Netwo
 	return hypervisor.Network{}, nil
 }
 
-func (stub) Measure() (*argonv1.Usage, error) {
+// space reports a store's replicas on a disk that never fills.
+type space struct{ store volume.Store }
+
+func (space) Disks() []*argonv1.Disk    { return []*argonv1.Disk{{Encrypted: true}} }
+func (space) Retire(string, bool) error { return nil }
+
+func (s space) Measure() (*argonv1.Usage, error) {
 	disk := &argonv1.DiskUsage{Name: record.MainDisk, FreeBytes: diskBytes, TotalBytes: diskBytes}
-	return &argonv1.Usage{Disks: []*argonv1.DiskUsage{disk}}, nil
+	return &argonv1.Usage{Disks: []*argonv1.DiskUsage{disk}, Replicas: storage.MeasureReplicas(s.store)}, nil
 }
 
 // machines is a hypervisor that reports KVM, so that tenants need no grant for emulation.
