@@ -140,6 +140,7 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 		m.ports.Run,
 		m.networks.Run,
 		m.networks.RunNICs,
+		m.networks.RunNextHops,
 		m.networks.RunHostFirewall,
 		func(ctx context.Context) error { return s.runFrontend(ctx, m) },
 		func(ctx context.Context) error { return m.networks.RunReleases(ctx, m.store) },

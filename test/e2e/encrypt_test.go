@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -46,6 +48,11 @@ func TestEncryptedNetwork(t *testing.T) {
 		web.Expect(mark + " 30")
 	}
 	arrives("7", "arrives")
+	c.Eventually("a full neighbour table cannot separate the servers", func() bool {
+		entries := run(t, "ip", "-n", s.Namespace(), "neighbour", "show", "nud", "all")
+		return regexp.MustCompile(`(?m)^`+other.Address+` .*extern_learn`).Match(entries) &&
+			regexp.MustCompile(`dev `+layout.Prefix+`w.*extern_learn`).Match(entries)
+	})
 	c.ReplaceDaemon(other, func(s *devcluster.Server) error { return s.Reload() })
 	c.ReplaceDaemon(other, func(s *devcluster.Server) error { return s.Kill(t.Context(), devcluster.Daemon) })
 	web = c.Console(s, "web")
