@@ -51,13 +51,17 @@ func TestUnknownInputIsRefused(t *testing.T) {
 		{"WatchResources", "", stream, frame(field999), "unknown field"},
 		{"ImportVolume", "", stream, frame("\x0a\x03" + field999), "header: unknown field"},
 		{"ImportVolume", "", stream, frame(header) + frame(field999), "unknown field"},
+		{"WatchResources", "", stream, frame("") + "\x02\x00\x00\x00\x02{}", "only messages"},
+		{"WatchResources", "", "Application/Connect+Proto", frame("") + "\x02\x00\x00\x00\x02{}", "only messages"},
+		{"ImportVolume", "", stream, frame(header) + "\x02\x00\x00\x00\x02{}", "only messages"},
+		{"ListTasks", "", "application/grpc-web+proto", frame("") + "\x80\x00\x00\x00\x03a:\n", "only messages"},
 	} {
 		url := w.root.server.URL + procedureNamed(c.rpc) + c.query
 		res, err := w.root.server.Client().Post(url, c.format, strings.NewReader(c.body))
 		w.must(err)
 		body, err := io.ReadAll(res.Body)
 		w.must(errors.Join(err, res.Body.Close()))
-		if !strings.Contains(string(body), c.want) {
+		if !strings.Contains(string(body)+res.Header.Get("Grpc-Message"), c.want) {
 			t.Errorf("%s%s %q: got %q, want %q", c.rpc, c.query, c.body, body, c.want)
 		}
 	}

@@ -46,7 +46,7 @@ type router struct {
 
 func (r *router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	ctx := resource.WithForwarded(req.Context(), isForwarded(req))
-	r.current().ServeHTTP(w, req.WithContext(ctx))
+	protolimit.OnlyMessages(r.current()).ServeHTTP(w, req.WithContext(ctx))
 }
 
 func (r *router) current() *http.ServeMux {

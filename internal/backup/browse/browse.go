@@ -81,7 +81,7 @@ func List(
 	}
 	res := &argonv1.ListBackupFilesResponse{FileSystems: b.names()}
 	if req.GetPath() != "" || req.GetFileSystem() != "" {
-		m, err := b.find(req.GetFileSystem(), req.GetPath())
+		m, err := b.find(ctx, req.GetFileSystem(), req.GetPath())
 		if err != nil {
 			return nil, err
 		}
@@ -173,7 +173,7 @@ func Extract(
 	if err := b.discover(ctx, r, backup); err != nil {
 		return err
 	}
-	m, err := b.find(req.GetFileSystem(), req.GetPath())
+	m, err := b.find(ctx, req.GetFileSystem(), req.GetPath())
 	if err != nil {
 		return err
 	}

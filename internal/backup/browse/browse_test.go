@@ -2,6 +2,7 @@ package browse
 
 import (
 	"archive/tar"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -262,6 +263,15 @@ func TestHostileDirectory(t *testing.T) {
 	b := &browser{}
 	if files, err := b.list(match{file: dirOf(dirOf(nil), names...)}); err != nil || len(files) != maxListed || len(b.warnings) != 1 {
 		t.Errorf("got %d files, %q, %v", len(files), b.warnings, err)
+	}
+}
+
+// The directories of a tar archive are in memory, so no failed read ends a long lookup.
+func TestLookupCanBeCanceled(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := (fileSystem{}).resolve(ctx, &fsreader.File{}, "a"); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a cancellation", err)
 	}
 }
 

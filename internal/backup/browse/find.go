@@ -2,6 +2,7 @@ package browse
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -53,7 +54,7 @@ func (b *browser) names() (names []string) {
 }
 
 // find looks up a path in the named file system or, if system is empty, in all file systems.
-func (b *browser) find(system, name string) (m match, err error) {
+func (b *browser) find(ctx context.Context, system, name string) (m match, err error) {
 	if system != "" && !slices.Contains(b.names(), system) {
 		return m, cmp.Or(b.skipped, fmt.Errorf("unknown file system %q (want one of %s)", system, strings.Join(b.names(), ", ")))
 	}
@@ -69,7 +70,7 @@ func (b *browser) find(system, name string) (m match, err error) {
 		if system != "" && s.name != system {
 			continue
 		}
-		if f, err := b.lookUp(s, name); err != nil {
+		if f, err := b.lookUp(ctx, s, name); err != nil {
 			b.skip(s.name, err)
 		} else if f != nil {
 			m, found = match{s.name, name, f}, append(found, s.name)
@@ -89,7 +90,7 @@ func (b *browser) find(system, name string) (m match, err error) {
 }
 
 // lookUp returns nil if the file system does not have the path.
-func (b *browser) lookUp(s fileSystem, name string) (f *fsreader.File, err error) {
+func (b *browser) lookUp(ctx context.Context, s fileSystem, name string) (f *fsreader.File, err error) {
 	var opened fsreader.FS
 	if err := b.checked(func() error { opened, err = s.open(); return err }); err != nil {
 		return nil, err
@@ -102,8 +103,8 @@ func (b *browser) lookUp(s fileSystem, name string) (f *fsreader.File, err error
 		if !ok {
 			continue
 		}
-		if f, err = s.resolve(opened.Root, m.dir); f != nil {
-			f, err = s.resolve(f, rest)
+		if f, err = s.resolve(ctx, opened.Root, m.dir); f != nil {
+			f, err = s.resolve(ctx, f, rest)
 		}
 		if f != nil && s.caveat != "" {
 			b.warnf("%s: %s", s.name, s.caveat)
@@ -116,7 +117,7 @@ func (b *browser) lookUp(s fileSystem, name string) (f *fsreader.File, err error
 }
 
 // resolve follows a path as if root were the root directory. It returns nil if there is no such file.
-func (s fileSystem) resolve(root *fsreader.File, name string) (*fsreader.File, error) {
+func (s fileSystem) resolve(ctx context.Context, root *fsreader.File, name string) (*fsreader.File, error) {
 	stack := []*fsreader.File{root}
 	for links := 0; name != ""; {
 		var element string
@@ -126,6 +127,9 @@ func (s fileSystem) resolve(root *fsreader.File, name string) (*fsreader.File, e
 		case "..":
 			stack = stack[:max(1, len(stack)-1)]
 			continue
+		}
+		if err := ctx.Err(); err != nil { // A lookup in a tar archive reads nothing that could fail.
+			return nil, err
 		}
 		f, err := s.child(stack[len(stack)-1], element)
 		if f == nil {
