@@ -17,9 +17,10 @@ const pinInterval = 30 * time.Second
 // RunNextHops keeps the next hops that the cluster needs in the kernel's neighbour table until ctx is done. Otherwise a
 // workload that fills the table would cut its server off, and then each server that it fails over to.
 func (n *Reconciler) RunNextHops(ctx context.Context) error {
+	var pins nexthop.Pins
 	for failed := false; ; {
 		if n.possible() {
-			err := nexthop.Pin(vitalDestinations(n.view.State(), n.Served()))
+			err := pins.Set(vitalDestinations(n.view.State(), n.Served()))
 			if err != nil && !failed {
 				n.log.Warn("failed to pin next hops in the neighbour table; retrying", "err", err)
 			}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/h2conn"
 )
@@ -35,7 +36,8 @@ const (
 	// MaxInputBytes limits the bodies of all requests in progress.
 	MaxInputBytes = 16 << 20
 
-	maxHeaderBytes = 16 << 10
+	// maxHeaderBytes limits a request's header as it is received, and maxParsedHeaderBytes once it is parsed.
+	maxHeaderBytes, maxParsedHeaderBytes = 16 << 10, 64 << 10
 	// receiveWindow is the data that HTTP/2 buffers for each connection.
 	receiveWindow = 128 << 10
 	// maxRejections limits the 429 responses that are being written at once. A further request ends
@@ -55,7 +57,8 @@ var (
 		http.StatusTooManyRequests,
 		fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20),
 	}
-	errCompressed = httpError{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
+	errCompressed    = httpError{http.StatusUnsupportedMediaType, "compressed gRPC messages are not supported"}
+	errTooManyFields = httpError{http.StatusRequestHeaderFieldsTooLarge, "too many header fields or query parameters"}
 )
 
 // limitListener rejects connections beyond MaxConnections.
@@ -113,6 +116,8 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch encoding := r.Header.Get("Grpc-Encoding"); {
 	case encoding != "" && encoding != "identity": // MaxInputBytes counts bytes as received, so compression would bypass it
 		l.reject(w, r, errCompressed)
+	case peerlimit.RequestBytes(r) > maxParsedHeaderBytes:
+		l.reject(w, r, errTooManyFields)
 	case isGRPC(r): // the server limits each message
 		r.Body = body
 		l.next.ServeHTTP(w, r)

@@ -121,6 +121,7 @@ func testRequestSize(t *testing.T, s *socket) {
 	}{
 		{"declared length", fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", post, len(body), body), http.StatusRequestEntityTooLarge},
 		{"chunked", fmt.Sprintf("%sTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", post, len(body), body), http.StatusBadRequest},
+		{"parameters", get("/?" + strings.Repeat("x&", 4<<10)), http.StatusRequestHeaderFieldsTooLarge},
 		{"header", get("/?" + strings.Repeat("x", 64<<10)), http.StatusRequestHeaderFieldsTooLarge},
 	} {
 		if code := statusOf(t, s.send(tt.request)); code != tt.want {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/host/h2conn"
@@ -148,7 +149,7 @@ func servePending(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	// its connection at any time.
 	o.request = o.pending.pending.Track(o.pending)
 	defer h2conn.AfterResponse(r, o.request.Authenticated)
-	o.request.Charge(requestBytes(r))
+	o.request.Charge(RequestBytes(r))
 	var err error
 	if o.endTurn, err = o.pending.pending.requests.await(r.Context(), o.pending.address); err != nil {
 		refuse(w, r)
@@ -168,7 +169,7 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 		return
 	}
 	defer h2conn.AfterResponse(r, func() { h.requests.Release(id, 1) })
-	size := requestBytes(r)
+	size := RequestBytes(r)
 	if !h.bytes.Acquire(id, size, h.Bytes) {
 		servePending(http.HandlerFunc(refuse), w, r)
 		return
@@ -185,10 +186,12 @@ func refuse(w http.ResponseWriter, _ *http.Request) {
 	http.Error(w, ErrExceeded.Error(), http.StatusTooManyRequests)
 }
 
-// requestBytes estimates the memory of a request before its body is read.
-func requestBytes(r *http.Request) int {
-	const trailerBytes = 128 // net/http moves each name in the Trailer header to two maps.
-	return len(r.RequestURI) + headerBytes(r.Header) + trailerBytes*len(r.Trailer)
+// RequestBytes estimates the memory of a request before its body is read.
+func RequestBytes(r *http.Request) int {
+	// Each name of a header field, a trailer field or a query parameter takes an entry in a map.
+	const entryBytes = 128
+	entries := len(r.Header) + len(r.Trailer) + strings.Count(r.URL.RawQuery, "&")
+	return len(r.RequestURI) + headerBytes(r.Header) + entryBytes*entries
 }
 
 // countedBody counts the cost of a request body before a handler gets its bytes. Handlers cannot do that themselves, because

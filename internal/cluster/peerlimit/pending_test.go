@@ -202,6 +202,16 @@ func TestHTTP1RequestsCountOnlyUntilTheyEnd(t *testing.T) {
 	}
 }
 
+// A handler may parse the query, and keep the result for as long as the request lasts.
+func TestQueryParametersAreCharged(t *testing.T) {
+	const parameters = 9000
+	r := httptest.NewRequest(http.MethodGet, "/?"+strings.ReplaceAll(trailerNames(parameters), ",", "&"), nil)
+	const parsedBytes = 16 + 24 + 16 // a key, a slice and its value
+	if got := RequestBytes(r); got < parameters*parsedBytes {
+		t.Errorf("%d parameters are charged %d bytes", parameters, got)
+	}
+}
+
 func trailerNames(n int) (list string) {
 	for i := range n {
 		list += fmt.Sprintf("a%d,", i)

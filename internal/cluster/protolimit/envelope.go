@@ -37,14 +37,16 @@ type envelopeReader struct {
 	// prefix is the part of the current prefix that has been read, and remaining counts the unread bytes of the message.
 	prefix    []byte
 	remaining int64
-	refusal   error
+	// err is final. A caller that went on after an error could take the middle of a message for a prefix.
+	err error
 }
 
 func (r *envelopeReader) Read(p []byte) (int, error) {
-	if r.refusal != nil {
-		return 0, r.refusal
+	if r.err != nil {
+		return 0, r.err
 	}
 	n, err := r.ReadCloser.Read(p)
+	r.err = err
 	for at := 0; at < n; {
 		if r.remaining > 0 {
 			skipped := min(r.remaining, int64(n-at))
@@ -52,8 +54,8 @@ func (r *envelopeReader) Read(p []byte) (int, error) {
 			continue
 		}
 		if len(r.prefix) == 0 && p[at]&^flagCompressed != 0 {
-			r.refusal = connect.NewError(connect.CodeInvalidArgument, errors.New("a request may contain only messages"))
-			return at, r.refusal
+			r.err = connect.NewError(connect.CodeInvalidArgument, errors.New("a request may contain only messages"))
+			return at, r.err
 		}
 		r.prefix = append(r.prefix, p[at])
 		at++

@@ -8,6 +8,7 @@ package nexthop
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 
@@ -26,37 +27,42 @@ type hop struct {
 	ip   netip.Addr
 }
 
-// Pin exempts the next hops of the destinations from the table's limit and from garbage collection, even while the table
-// is full. The kernel still resolves their link-layer addresses as usual. An entry stays pinned until it is deleted or
-// its device loses its carrier. Pin skips destinations without a route. It needs CAP_NET_ADMIN and Linux 5.15.
-func Pin(destinations []netip.Addr) error {
-	exempt, err := exemptHops()
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for _, destination := range destinations {
-		for _, h := range hopsTo(destination) {
-			if !exempt[h] {
-				exempt[h] = true
-				errs = append(errs, pin(h))
-			}
-		}
-	}
-	return errors.Join(errs...)
-}
+// Pins is a set of neighbour entries that are exempt from the table's limit and from garbage collection. The kernel still
+// resolves their link-layer addresses as usual. The zero value is empty. It is not safe for concurrent use.
+type Pins struct{ hops map[hop]bool }
 
-// exemptHops returns the entries that the kernel never evicts. Pinning a permanent one would make it dynamic.
-func exemptHops() (map[hop]bool, error) {
+// Set pins the next hops of the destinations, even while the table is full, and deletes the entries that only the previous
+// call wanted. It skips destinations without a route. The kernel deletes an entry when its device loses its carrier, so
+// call Set periodically. It needs CAP_NET_ADMIN and Linux 5.15.
+func (p *Pins) Set(destinations []netip.Addr) error {
 	entries, err := netdump.Retry(func() ([]netlink.Neigh, error) { return netlink.NeighList(0, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list neighbour entries: %w", err)
+		return fmt.Errorf("list neighbour entries: %w", err)
 	}
-	exempt := map[hop]bool{}
+	wanted := map[hop]bool{}
+	for _, destination := range destinations {
+		for _, h := range hopsTo(destination.Unmap()) {
+			wanted[h] = true
+		}
+	}
+	var errs []error
+	missing := maps.Clone(wanted)
 	for _, e := range entries {
-		exempt[hop{e.LinkIndex, addr(e.IP)}] = e.State&netlink.NUD_PERMANENT != 0 || e.Flags&netlink.NTF_EXT_LEARNED != 0
+		switch h := (hop{e.LinkIndex, addr(e.IP)}); {
+		case e.State&netlink.NUD_PERMANENT != 0: // Pinning would make the operator's entry dynamic.
+			delete(missing, h)
+		case e.Flags&netlink.NTF_EXT_LEARNED == 0:
+		case wanted[h]:
+			delete(missing, h)
+		case p.hops[h]:
+			errs = append(errs, unpin(h))
+		}
 	}
-	return exempt, nil
+	for h := range missing {
+		errs = append(errs, pin(h))
+	}
+	p.hops = wanted
+	return errors.Join(errs...)
 }
 
 // hopsTo returns the next hops of all paths to a destination.
@@ -93,6 +99,13 @@ func pin(h hop) error {
 	entry := &netlink.Neigh{LinkIndex: h.link, IP: h.ip.AsSlice(), Flags: netlink.NTF_USE | netlink.NTF_EXT_LEARNED}
 	if err := netlink.NeighSet(entry); err != nil {
 		return fmt.Errorf("pin the neighbour entry of %s: %w", h.ip, err)
+	}
+	return nil
+}
+
+func unpin(h hop) error {
+	if err := netlink.NeighDel(&netlink.Neigh{LinkIndex: h.link, IP: h.ip.AsSlice()}); err != nil {
+		return fmt.Errorf("delete the neighbour entry of %s: %w", h.ip, err)
 	}
 	return nil
 }

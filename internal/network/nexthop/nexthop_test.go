@@ -34,12 +34,14 @@ func ip(t *testing.T, h *networktest.Host, commands ...string) (output string) {
 	return output
 }
 
-func pinOn(h *networktest.Host, destinations ...string) {
+func pinOn(h *networktest.Host, destinations ...string) *Pins {
+	var pins Pins
 	var list []netip.Addr
 	for _, d := range destinations {
 		list = append(list, netip.MustParseAddr(d))
 	}
-	h.Do(func() error { return Pin(list) })
+	h.Do(func() error { return pins.Set(list) })
+	return &pins
 }
 
 // newPair returns the hosts 10.0.0.1 and 10.0.0.2. The second also has the address 10.0.0.3.
@@ -76,7 +78,8 @@ func TestPinFollowsRoutes(t *testing.T) {
 		"route add 10.3.0.0/16 via inet6 fd00::7",
 		"route add blackhole 10.4.0.0/16",
 		"neighbour add 10.0.0.8 lladdr 02:00:00:00:00:08 dev eth0")
-	pinOn(a, "10.0.0.2", "10.1.0.1", "10.2.0.1", "10.3.0.1", "10.4.0.1", "10.5.0.1", "10.0.0.8", "fd00::2", "10.0.0.1", "fd00::1")
+	pins := pinOn(a, "10.0.0.2", "10.1.0.1", "10.2.0.1", "10.3.0.1", "10.4.0.1", "10.5.0.1", "fd00::2", "10.0.0.1", "fd00::1",
+		"10.0.0.8", "::ffff:10.0.0.8")
 	var pinned []string
 	for line := range strings.Lines(ip(t, a, "neighbour show nud all")) {
 		if f := strings.Fields(line); slices.Contains(f, "extern_learn") {
@@ -87,6 +90,10 @@ func TestPinFollowsRoutes(t *testing.T) {
 	want := "0.0.0.0%lo 10.0.0.2%eth0 10.0.0.4%eth0 10.0.0.5%eth0 10.0.0.6%eth0 fd00::1%lo fd00::2%eth0 fd00::7%eth0"
 	if got := strings.Join(pinned, " "); got != want {
 		t.Errorf("pinned entries:\n%s\nwant\n%s", got, want)
+	}
+	a.Do(func() error { return pins.Set([]netip.Addr{netip.MustParseAddr("10.1.0.1")}) })
+	if got := ip(t, a, "neighbour show nud all dev eth0"); strings.Count(got, "extern_learn") != 1 {
+		t.Errorf("want only 10.0.0.4 to stay pinned:\n%s", got)
 	}
 	if got := ip(t, a, "neighbour show 10.0.0.8"); !strings.Contains(got, "PERMANENT") {
 		t.Errorf("the operator's entry has changed: %s", got)
