@@ -95,7 +95,8 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		}
 	}
 	if quota := project.GetSpec().GetQuota(); quota != nil {
-		grows, err := tenancy.CheckQuota(quota, tenancy.UsageOf(st), tenancy.UsageOf(next))
+		before, after := tenancy.UsageChange(st, next, writes)
+		grows, err := tenancy.CheckQuota(quota, before, after)
 		if err != nil {
 			return quotaError(project, err)
 		}

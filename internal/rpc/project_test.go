@@ -160,6 +160,25 @@ func TestQuotas(t *testing.T) {
 	editor.ok("UpdateMachine", `{"name": "web", "spec": {"cpus": 1}}`) // A project over its quota can shrink.
 }
 
+// An app's volume can be created while the app is changed to reserve another one. If that exchange were free, a
+// tenant could repeat it, and gain the volume's size each time.
+func TestReservationCannotBeExchangedOverQuota(t *testing.T) {
+	w := newTenants(t)
+	const quota = `{"name": "shop", "spec": {"quota": {"storageBytes": %d}}}`
+	const app = `{"name": "a", "spec": {"stopped": true, "volumes": [{"name": %q, "path": "/d", "sizeBytes": 67108864}],
+		"template": {"container": {"imageId": "app"}}}}`
+	editor := w.member("editor", authz.Editor, "shop")
+	w.root.ok("UpdateProject", quota, 128<<20)
+	editor.ok("CreateVolume", `{"name": "existing", "sizeBytes": 67108864}`)
+	editor.ok("CreateApp", app, "first")
+	editor.ok("UpdateApp", app, "second")
+	w.root.ok("UpdateProject", quota, 32<<20)
+	editor.fails("storage quota", "UpdateApp", app, "third")
+	editor.fails("storage quota", "CreateVolume", `{"name": "second", "sizeBytes": 67108864}`)
+	editor.ok("UpdateApp", `{"name": "a", "spec": {"stopped": false}}`)
+	editor.ok("UpdateApp", app, "existing")
+}
+
 func TestHostAccess(t *testing.T) {
 	w := newTenants(t)
 	editor := w.member("editor", authz.Admin, "shop")

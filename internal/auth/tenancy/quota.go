@@ -5,6 +5,8 @@ package tenancy
 import (
 	"cmp"
 	"fmt"
+	"iter"
+	"maps"
 	"math"
 	"math/bits"
 	"slices"
@@ -70,7 +72,7 @@ func usageOf(st *catalog.State, instances func(*catalogv1.App) (total, concurren
 		u.addApp(st, app, total, concurrent)
 	}
 	for v := range st.Volumes.InProject() {
-		u.addStorage(max(v.GetSizeBytes(), v.GetDesiredSizeBytes()), 1)
+		u.addStorage(provisionedBytes(v), 1)
 		for _, s := range v.GetSnapshots() {
 			if s.GetTemporaryFor() == nil && !record.ForBackup(s) {
 				u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
@@ -145,21 +147,78 @@ func (u *Usage) addApp(st *catalog.State, app *catalogv1.App, total, concurrent 
 	}
 	layer := func(s *argonv1.MachineSpec) uint64 { return s.GetContainer().GetWritableLayerBytes() }
 	u.addStorage(peak(st, app, concurrent, layer), 1)
-	if len(app.GetSpec().GetVolumes()) == 0 {
-		return
+	for _, size := range reservations(st, app, total) {
+		u.addStorage(size, 1)
 	}
-	numbers := appplan.Numbers(st, app, int(min(total, appplan.MaxInstances)))
-	for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
-		for _, n := range numbers {
-			v := catalog.NamedIn(&st.Volumes, st.Project(), appplan.VolumeName(want, n))
-			if has := max(v.GetSizeBytes(), v.GetDesiredSizeBytes()); v == nil || v.GetRemoving() {
-				u.addStorage(cmp.Or(want.GetSizeBytes(), appplan.NewVolumeBytes), 1)
-			} else if want.GetSizeBytes() > has {
-				u.addStorage(want.GetSizeBytes()-has, 1)
+}
+
+// reservations yields the bytes that the controller will add to the volumes of an app's instances, by volume name.
+func reservations(st *catalog.State, app *catalogv1.App, instances uint64) iter.Seq2[string, uint64] {
+	return func(yield func(string, uint64) bool) {
+		if len(app.GetSpec().GetVolumes()) == 0 {
+			return
+		}
+		numbers := appplan.Numbers(st, app, int(min(instances, appplan.MaxInstances)))
+		for _, want := range appplan.DistinctVolumes(app.GetSpec().GetVolumes()) {
+			for _, n := range numbers {
+				name := appplan.VolumeName(want, n)
+				size := missingBytes(catalog.NamedIn(&st.Volumes, st.Project(), name), want)
+				if size > 0 && !yield(name, size) {
+					return
+				}
 			}
 		}
 	}
 }
+
+// missingBytes returns how much smaller a volume is than an app wants it. The volume is nil if it does not exist.
+func missingBytes(v *catalogv1.Volume, want *argonv1.AppVolume) uint64 {
+	if v == nil || v.GetRemoving() {
+		return cmp.Or(want.GetSizeBytes(), appplan.NewVolumeBytes)
+	}
+	return excess(want.GetSizeBytes(), provisionedBytes(v))
+}
+
+// UsageChange returns a project's usage before and after the writes that lead from st to next.
+//
+// It is an increase to create a volume that an app has reserved, and to exchange one reservation for another. Neither
+// changes the sum, but both together do, so they must not commit concurrently or while the project is over its quota.
+func UsageChange(st, next *catalog.State, writes []catalog.Write) (before, after Usage) {
+	var added Usage
+	for _, w := range writes {
+		if w.Deleted {
+			continue
+		}
+		switch r := w.New.(type) {
+		case *catalogv1.Volume:
+			added.addStorage(excess(provisionedBytes(r), provisionedBytes(w.Old.(*catalogv1.Volume))), 1)
+		case *catalogv1.App:
+			added.addStorage(newlyReserved(st, next, w.Old.(*catalogv1.App), r), 1)
+		}
+	}
+	before, after = UsageOf(st), UsageOf(next)
+	before.StorageBytes = min(before.StorageBytes, after.StorageBytes-added.StorageBytes)
+	return before, after
+}
+
+// newlyReserved returns the bytes that app reserves in next, and that old has not reserved for the same volumes in st.
+func newlyReserved(st, next *catalog.State, old, app *catalogv1.App) uint64 {
+	had, _ := instanceCounts(st, old.GetSpec())
+	has, _ := instanceCounts(next, app.GetSpec())
+	reserved := maps.Collect(reservations(st, old, had))
+	var added Usage
+	for name, size := range reservations(next, app, has) {
+		added.addStorage(excess(size, reserved[name]), 1)
+	}
+	return added.StorageBytes
+}
+
+func provisionedBytes(v *catalogv1.Volume) uint64 {
+	return max(v.GetSizeBytes(), v.GetDesiredSizeBytes())
+}
+
+// excess returns by how much a exceeds b, or 0.
+func excess(a, b uint64) uint64 { return a - min(a, b) }
 
 // peak returns the largest amount of a resource that an app's instances can hold until its update is complete.
 // An update can stall at any point, so each instance counts with the larger of its old and its new size.
