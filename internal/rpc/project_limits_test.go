@@ -3,6 +3,7 @@ package rpc
 import (
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -36,7 +37,47 @@ func TestConcurrentExportsAreLimited(t *testing.T) {
 	w.addVolume("db")
 	w.env.Exports = &peerlimit.Counter{}
 	w.env.Exports.Acquire("default", 8, 8)
-	w.member("editor", authz.Editor, "default").fails("too many exports", "ExportVolume", `{"volume": "db", "format": "raw"}`)
+	w.root.ok("CreateMachine", newMachine, "web", "")
+	editor := w.member("editor", authz.Editor, "default")
+	editor.fails("too many exports", "ExportVolume", `{"volume": "db", "format": "raw"}`)
+	editor.fails("too many exports", "ExportMachine", `{"name": "web", "format": "raw"}`)
+}
+
+func TestTemporarySnapshotsCannotPileUp(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "default")
+	editor.ok("CreateVolume", `{"name": "db", "sizeBytes": 1048576}`)
+	editor.ok("CreateSnapshot", `{"volume": "db", "name": "export-1"}`)
+	w.updateVolume("db", func(v *catalogv1.Volume) { v.Snapshots[0].TemporaryFor = &argonv1.DaemonRun{ServerId: "A"} })
+	w.root.ok("UpdateProject", `{"name": "default", "spec": {"quota": {"storageBytes": 1048576}}}`)
+	editor.fails("is temporary", "RollBack", `{"volume": "db", "name": "export-1"}`)
+	editor.fails("storage quota", "ExportVolume", `{"volume": "db", "format": "raw"}`)
+}
+
+// If both calls succeeded, the app would get a new, empty volume, outside the quota.
+func TestVolumeRenameRacesWithMount(t *testing.T) {
+	w := newTenants(t)
+	const app = `{"name": "a", "spec": {"stopped": true, "volumes": [{"name": %q, "path": "/d", "sizeBytes": 67108864}],
+		"template": {"container": {"imageId": "app"}}}}`
+	editor := w.member("editor", authz.Editor, "shop")
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"quota": {"storageBytes": 134217728}}}`)
+	editor.ok("CreateVolume", `{"name": "old", "sizeBytes": 67108864}`)
+	editor.ok("CreateVolume", `{"name": "new", "sizeBytes": 67108864}`)
+	editor.ok("CreateApp", app, "old")
+	for range 50 {
+		var renameErr, mountErr error
+		var racing sync.WaitGroup
+		racing.Go(func() { _, renameErr = editor.try("UpdateVolume", `{"name": "new", "newName": "renamed"}`) })
+		racing.Go(func() { _, mountErr = editor.try("UpdateApp", app, "new") })
+		switch racing.Wait(); {
+		case (renameErr == nil) == (mountErr == nil):
+			t.Fatalf("want exactly one success; rename: %v; mount: %v", renameErr, mountErr)
+		case renameErr == nil:
+			editor.ok("UpdateVolume", `{"name": "renamed", "newName": "new"}`)
+		default:
+			editor.ok("UpdateApp", app, "old")
+		}
+	}
 }
 
 func TestOversizedRecordCannotGrowButCanBeRemoved(t *testing.T) {

@@ -72,12 +72,7 @@ func usageOf(st *catalog.State, instances func(*catalogv1.App) (total, concurren
 		u.addApp(st, app, total, concurrent)
 	}
 	for v := range st.Volumes.InProject() {
-		u.addStorage(provisionedBytes(v), 1)
-		for _, s := range v.GetSnapshots() {
-			if s.GetTemporaryFor() == nil && !record.ForBackup(s) {
-				u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
-			}
-		}
+		u.addVolume(v)
 	}
 	for i := range st.Images.InProject() {
 		u.addStorage(i.GetSizeBytes(), 1)
@@ -94,6 +89,18 @@ func (u *Usage) addStorage(size, n uint64) {
 	sum, carry := bits.Add64(u.StorageBytes, product, 0)
 	if u.StorageBytes = sum; high != 0 || carry != 0 {
 		u.StorageBytes = math.MaxUint64
+	}
+}
+
+// addVolume adds a volume and its snapshots. One temporary snapshot is free, so that a project at its limit can still
+// export its data.
+func (u *Usage) addVolume(v *catalogv1.Volume) {
+	u.addStorage(provisionedBytes(v), 1)
+	free := slices.IndexFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetTemporaryFor() != nil })
+	for i, s := range v.GetSnapshots() {
+		if i != free && !record.ForBackup(s) {
+			u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
+		}
 	}
 }
 

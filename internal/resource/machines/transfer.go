@@ -344,6 +344,11 @@ func dropVolumes(ctx context.Context, env *resource.Env, disks []*catalogv1.Volu
 func (s Service) ExportMachine(
 	ctx context.Context, req *argonv1.ExportMachineRequest, stream resource.Sender[argonv1.ExportMachineResponse],
 ) error {
+	end, err := s.Env.BeginExport(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	st, err := s.Env.CurrentState(ctx)
 	if err != nil {
 		return err

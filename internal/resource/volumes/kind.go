@@ -50,6 +50,9 @@ func expand(ctx context.Context, w standard.Write, old, v *catalogv1.Volume) err
 	if err := cmp.Or(CheckImportComplete(v), checkRename(w.State, old, v.GetMeta().GetName())); err != nil {
 		return err
 	}
+	if v.GetMeta().GetName() != old.GetMeta().GetName() {
+		w.Txn.Serialize(w.State.Revision) // An app may be starting to mount the old name.
+	}
 	if w.Sets(old, v, "spec.size_bytes") {
 		if err := planResize(w, v, v.GetSpec().GetSizeBytes()); err != nil {
 			return err

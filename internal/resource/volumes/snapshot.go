@@ -481,6 +481,9 @@ func planRollback(ctx context.Context, env *resource.Env, st *catalog.State, txn
 	if err := cmp.Or(checkSnapshotUsable(v, s), CheckIdle(st, v, what), checkAttachable(st, v, what)); err != nil {
 		return err
 	}
+	if s.GetTemporaryFor() != nil { // The rollback would keep its owner from removing it.
+		return resource.Errorf(resource.ReasonInUse, "%s: the snapshot is temporary: take another snapshot", what)
+	}
 	if to := v.GetRollbackTo(); to != 0 {
 		return resource.Errorf(resource.ReasonBusy,
 			"%s: %s is already being rolled back to snapshot %s: wait for the rollback to finish",
