@@ -254,7 +254,7 @@ func TestGuestOutlivesItsDaemon(t *testing.T) {
 				return v.GetEpoch() > epoch && v.GetAttachment().GetMachineId() == "m"
 			})
 			// The guest is adopted concurrently with its volumes being attached.
-			w.untilHosts("guest adopted", func(*host) bool {
+			w.untilAgents("guest adopted", func(*host) bool {
 				_, err := h.agent.Guest("m")
 				return err == nil
 			})
@@ -289,7 +289,7 @@ func TestDaemonCrashBeforeGuestUnpaused(t *testing.T) {
 func TestGuestThatHangsIsStopped(t *testing.T) {
 	testForcedStop(t, (*fake.Guest).Wedge, func(w *testCluster) {
 		a := w.hosts["a"].agent
-		w.untilHosts("stop job running", func(*host) bool {
+		w.untilAgents("stop job running", func(*host) bool {
 			return a.jobs.Running("machine/m")
 		})
 	})

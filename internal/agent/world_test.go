@@ -865,19 +865,27 @@ func (a *fakeAttachment) setFull(full bool) {
 	a.full = full
 }
 
-// untilHosts waits until ok is true for every host. It checks again after each pass of the host's
-// agent.
+// untilHosts is like untilAgents, but holds the host's lock. The function ok must not call the agent, because a pass takes
+// that lock while it holds the agent's.
 func (w *testCluster) untilHosts(what string, ok func(*host) bool) {
+	w.t.Helper()
+	w.untilAgents(what, func(h *host) bool {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		return ok(h)
+	})
+}
+
+// untilAgents waits until ok is true for every host. It checks again after each pass of the host's
+// agent.
+func (w *testCluster) untilAgents(what string, ok func(*host) bool) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
 	defer cancel()
 	for _, h := range w.hosts {
 		for {
 			passed := h.agent.jobs.Passed()
-			h.mu.Lock()
-			done := ok(h)
-			h.mu.Unlock()
-			if done {
+			if ok(h) {
 				break
 			}
 			select {
