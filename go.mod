@@ -1,6 +1,6 @@
 module github.com/argon-cluster/argon
 
-go 1.26.0
+go 1.26.8
 
 ignore ./web
 
