@@ -3,8 +3,6 @@ package bench_test
 import (
 	"fmt"
 	"os/exec"
-	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -49,15 +47,7 @@ func (g databaseGuest) pgbench(flags string) float64 {
 	if err != nil {
 		g.T.Fatalf("pgbench (Debian: postgresql): %v: %s", err, out)
 	}
-	return findNumber(string(out), "tps = ")
-}
-
-// findNumber returns the number that follows a pattern, or 0.
-func findNumber(text, pattern string) (n float64) {
-	if found := regexp.MustCompile(pattern + `(\S+)`).FindStringSubmatch(text); found != nil {
-		n, _ = strconv.ParseFloat(found[1], 64)
-	}
-	return n
+	return harness.NumberAfter(string(out), "tps = ")
 }
 
 // checkpointRate returns the checkpoints per second on a server, and the share of the time for which they pause the guest.
@@ -65,7 +55,8 @@ func (g databaseGuest) checkpointRate(s *devcluster.Server) string {
 	const period = 5 * time.Second
 	read := func() (count, paused float64) {
 		all := g.Metrics(s)
-		return findNumber(all, `standby_checkpoints_total{.*} `), findNumber(all, `standby_paused_seconds_total{.*} `)
+		return harness.NumberAfter(all, `standby_checkpoints_total{.*} `),
+			harness.NumberAfter(all, `standby_paused_seconds_total{.*} `)
 	}
 	count, paused := read()
 	time.Sleep(period)

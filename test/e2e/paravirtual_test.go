@@ -2,8 +2,6 @@ package e2e_test
 
 import (
 	"path/filepath"
-	"regexp"
-	"strconv"
 	"testing"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -38,13 +36,7 @@ func checkQueuesAndBalloon(c *harness.Cluster, home *devcluster.Server) {
 		c.T.Fatalf("the NIC lacks a working queue for each vCPU:\n%s", console.Output())
 	}
 	mebibytes := func(metric string) float64 {
-		found := regexp.MustCompile(`argon_workload_` + metric + `\{.*"web".*\} (\S+)`).FindStringSubmatch(c.Metrics(home))
-		if found == nil {
-			return 0
-		}
-		bytes, err := strconv.ParseFloat(found[1], 64)
-		must(c.T, err)
-		return bytes / (1 << 20)
+		return harness.NumberAfter(c.Metrics(home), `argon_workload_`+metric+`\{.*"web".*\} `) / (1 << 20)
 	}
 	var guest, host float64
 	read := func() { guest, host = mebibytes("memory_bytes"), mebibytes("host_memory_bytes") }

@@ -41,6 +41,7 @@ func suite() ([]test, error) {
 		goTest("soak/corruption", "test/soak", "-run '^TestSoakCorruption$'"),
 		goTest("random/fast", "test/random", "-run '^TestRandom$' -ops 100000 -seed 0"),
 		goTest("random/real", "test/soak", "-run '^TestSoakRandom$' -minutes 60"),
+		goTest("random/growth", "test/soak", "-run '^TestSoakGrowth$' -minutes 120 -timeout 150m"),
 		goTest("install/guide", "test/install", ""),
 		goTest("kernel/neighbours", "internal/network/nexthop", "-fill"),
 		goTest("s3/seaweedfs", "internal/backup/target", `-seaweedfs "$PWD/build/seaweedfs/bin/weed"`),

@@ -16,6 +16,17 @@ import (
 // separate test because drains restart workloads, which TestSoak forbids.
 func TestSoakRandom(t *testing.T) {
 	w, during := newSoakEnv(t)
+	w.runRandomTester(func() {
+		if err := w.runSchedule(t.Context(), Schedule(w.seed, servers, during), during); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// runRandomTester sends random calls until the function returns, and then checks the cluster. The function must
+// revert the faults that it injects.
+func (w *soakEnv) runRandomTester(meanwhile func()) {
+	t := w.T
 	tester, err := random.New(t.Context(), w.randomCluster(), t)
 	if err != nil {
 		t.Fatal(err)
@@ -29,9 +40,7 @@ func TestSoakRandom(t *testing.T) {
 			tester.Run(ctx, random.Generate(seed, 50, "machines", "floating-ips", "cluster", "faults"))
 		}
 	})
-	if err := w.runSchedule(ctx, Schedule(w.seed, servers, during), during); err != nil {
-		t.Error(err)
-	}
+	meanwhile()
 	stop()
 	working.Wait()
 	w.awaitRecovery()

@@ -1,0 +1,99 @@
+package soak
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/argon-cluster/argon/test/harness"
+)
+
+const (
+	// roundLength is the time between two samples. Each round has its own faults, and ends without any.
+	roundLength = 2 * time.Minute
+	// maxGrowth is the factor by which a gauge may grow from the second third of a run to the last. The first third
+	// fills the caches and the logs.
+	maxGrowth = 1.15
+	startTime = "process_start_time_seconds"
+)
+
+var (
+	gauges = []string{
+		"go_memstats_heap_alloc_bytes", "process_resident_memory_bytes", "go_goroutines", "process_open_fds",
+		"etcd_mvcc_db_total_size_in_use_in_bytes",
+	}
+	// survivableFaults break connections and fail requests, but restart no daemon.
+	survivableFaults = []Fault{Cut, Part, Mute, Partial, CutAll, Full}
+)
+
+// TestSoakGrowth checks that the daemons' memory, goroutines and file descriptors and the catalog's size stay flat
+// under the random tester. TestSoakRandom cannot show a leak, because it kills each daemon every few minutes.
+//
+// With go test -artifacts, it keeps the profiles of each round, for go tool pprof -base.
+func TestSoakGrowth(t *testing.T) {
+	if *minutes < 60 {
+		t.Skip("needs -minutes 60 or more, because a new cluster grows until its logs are full")
+	}
+	w, during := newSoakEnv(t)
+	samples := map[string][]float64{}
+	w.runRandomTester(func() {
+		for round := range uint64(during / roundLength) {
+			faults := slices.DeleteFunc(Schedule(w.seed+round, servers, roundLength), func(s Step) bool {
+				return !slices.Contains(survivableFaults, s.Fault)
+			})
+			if err := w.runSchedule(t.Context(), faults, roundLength); err != nil {
+				t.Error(err)
+			}
+			w.awaitRecovery()
+			w.saveProfiles(round)
+			for name, sum := range w.sumMetrics(append(gauges, startTime)) {
+				samples[name] = append(samples[name], sum)
+			}
+		}
+	})
+	if starts := samples[startTime]; slices.Max(starts) != slices.Min(starts) {
+		t.Errorf("a daemon has restarted; the sums of the start times are %.0f", starts)
+	}
+	for _, name := range gauges {
+		before, after := lastTwoThirds(samples[name])
+		t.Logf("%s: median %.0f, then %.0f, of %.0f", name, before, after, samples[name])
+		if before == 0 || after > maxGrowth*before {
+			t.Errorf("%s has grown from %.0f to %.0f", name, before, after)
+		}
+	}
+}
+
+// saveProfiles also makes each daemon collect garbage, so that its metrics show only the live heap.
+func (w *soakEnv) saveProfiles(round uint64) {
+	for _, s := range w.Servers() {
+		for _, name := range []string{"goroutine", "heap"} {
+			path := filepath.Join(w.T.ArtifactDir(), fmt.Sprintf("%s-%s-%d.pprof", s.Name, name, round))
+			if err := os.WriteFile(path, w.Profile(s, name), 0o600); err != nil {
+				w.T.Error(err)
+			}
+		}
+	}
+}
+
+// sumMetrics adds up the servers' values, so that it does not matter where the leader and the workloads run.
+func (w *soakEnv) sumMetrics(names []string) map[string]float64 {
+	sums := map[string]float64{}
+	for _, s := range w.Servers() {
+		scrape := w.Metrics(s)
+		for _, name := range names {
+			sums[name] += harness.NumberAfter(scrape, "\n"+name+" ")
+		}
+	}
+	w.logf("sums of all servers: %.0f", sums)
+	return sums
+}
+
+// lastTwoThirds returns the medians of the second and the last third of the samples.
+func lastTwoThirds(samples []float64) (second, last float64) {
+	n := len(samples) / 3
+	median := func(third []float64) float64 { return slices.Sorted(slices.Values(third))[n/2] }
+	return median(samples[n : 2*n]), median(samples[len(samples)-n:])
+}
