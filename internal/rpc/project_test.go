@@ -135,7 +135,7 @@ func TestQuotas(t *testing.T) {
 	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": [1], "quota": {"cpus": 3, "memoryBytes": 2147483648, "storageBytes": 6291456}}}`)
 	editor := w.member("editor", authz.Editor, "shop")
 	editor.ok("CreateMachine", newMachine, "web", `, "cpus": 2`)
-	editor.fails("vCPU quota exceeded: 2 requested, 2 of 3 in use", "CreateMachine", newMachine, "x", `, "cpus": 2`)
+	editor.fails("vCPU quota exceeded: 2 requested, for a total of 4 (limit 3)", "CreateMachine", newMachine, "x", `, "cpus": 2`)
 	editor.fails("memory quota", "UpdateMachine", `{"name": "web", "spec": {"memoryBytes": 3221225472}}`)
 	editor.fails("vCPU quota", "CreateApp", `{"name": "x", "spec": {"instances": 2, "template": {"container": {"imageId": "app"}}}}`)
 	editor.fails("storage quota", "CreateApp", `{"name": "x", "spec": {"instances": 1, "volumes": [{"name": "x", "path": "/x"}], "template": {"container": {"imageId": "app"}}}}`)
@@ -174,7 +174,7 @@ func TestReservationCannotBeExchangedOverQuota(t *testing.T) {
 	editor.ok("UpdateApp", app, "second")
 	w.root.ok("UpdateProject", quota, 32<<20)
 	editor.fails("storage quota", "UpdateApp", app, "third")
-	editor.fails("storage quota", "CreateVolume", `{"name": "second", "sizeBytes": 67108864}`)
+	editor.fails("for a total of 128 MiB", "CreateVolume", `{"name": "second", "sizeBytes": 67108864}`)
 	editor.ok("UpdateApp", `{"name": "a", "spec": {"stopped": false}}`)
 	editor.ok("UpdateApp", app, "existing")
 }

@@ -87,7 +87,7 @@ func (w *soakEnv) sumMetrics(names []string) map[string]float64 {
 			sums[name] += harness.NumberAfter(scrape, "\n"+name+" ")
 		}
 	}
-	w.logf("sums of all servers: %.0f", sums)
+	w.logf("sums of all servers: %v", sums)
 	return sums
 }
 

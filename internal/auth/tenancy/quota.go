@@ -306,8 +306,8 @@ func CheckQuota(q *argonv1.Quota, before, after Usage) (grows bool, err error) {
 			continue
 		}
 		if r.after > *r.limit {
-			return true, fmt.Errorf("%s quota exceeded: %s requested, %s of %s in use",
-				r.name, r.format(r.after-r.before), r.format(r.before), r.format(*r.limit))
+			return true, fmt.Errorf("%s quota exceeded: %s requested, for a total of %s (limit %s)",
+				r.name, r.format(r.after-r.before), r.format(r.after), r.format(*r.limit))
 		}
 		grows = true
 	}

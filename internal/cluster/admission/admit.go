@@ -53,6 +53,10 @@ func (a *Admitter) Admit(ctx context.Context, req *argonv1.AdmitRequest) (*argon
 	if err != nil {
 		return nil, err
 	}
+	// Anyone can request a join, so only requests with a valid token may queue.
+	if _, err := tokenRecord(ctx, p, tok, a.now()); err != nil {
+		return nil, err
+	}
 	// Admit one server at a time. Every admission writes the same catalog record. If hundreds of
 	// admissions ran in parallel, each commit would force all the others to retry.
 	select {

@@ -1,13 +1,33 @@
 package admission
 
 import (
+	"context"
+	"errors"
+	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/catalogtest"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/etcd"
 )
+
+// Anyone can request a join, so a request with an invalid token must not queue with the valid ones.
+func TestInvalidTokenDoesNotWaitForOtherJoins(t *testing.T) {
+	session := &etcd.Session{Store: catalog.NewStore(catalogtest.Start(t))}
+	a := NewAdmitter(func() (*etcd.Session, error) { return session, nil }, time.Now, slog.New(slog.DiscardHandler))
+	a.admitting <- struct{}{}
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	_, err := a.Admit(ctx, &argonv1.AdmitRequest{Token: NewToken([32]byte{}).String()})
+	if !errors.Is(err, ErrToken) {
+		t.Errorf("Admit returned %v, want %v", err, ErrToken)
+	}
+}
 
 // TestCheckNetworks checks that a server cannot join if its address lies in the subnet of a network
 // that machines use.
