@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"crypto"
 	"testing"
 	"time"
 
@@ -10,6 +11,25 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
+// issueClient signs and records a client certificate.
+func (s *testServer) issueClient(name string) (key crypto.Signer, certificatePEM string) {
+	t := s.w.t
+	t.Helper()
+	key, request, err := pki.NewRequest()
+	if err != nil {
+		t.Fatal(err)
+	}
+	req := &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}
+	certificatePEM, issued, err := s.member.Issuer.SignClient(t.Context(), req, time.Hour)
+	if err == nil {
+		err = s.member.Store().Clients.Create(t.Context(), issued)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return key, certificatePEM
+}
+
 // TestRevocationsSurviveClockSkew runs a server whose clock is far ahead. That server may delete
 // the records of expired certificates, but must keep the records of revoked ones. By the other
 // servers' clocks, the revoked certificates have not expired yet.
@@ -17,18 +37,8 @@ func TestRevocationsSurviveClockSkew(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
 	a := w.first()
-	issue := func(name string) {
-		t.Helper()
-		_, request, err := pki.NewRequest()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, nil, time.Hour, "server s1"); err != nil {
-			t.Fatal(err)
-		}
-	}
-	issue("alice")
-	issue("bob")
+	a.issueClient("alice")
+	a.issueClient("bob")
 	clients := a.member.Store().Clients
 	list, err := clients.List(t.Context())
 	if err != nil {
@@ -43,7 +53,7 @@ func TestRevocationsSurviveClockSkew(t *testing.T) {
 		}
 	}
 	a.clockSkew.Store(int64(40 * 24 * time.Hour))
-	issue("carol")
+	a.issueClient("carol")
 	if list, err = clients.List(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -381,14 +381,7 @@ func TestClientCertificate(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
 	a := w.first()
-	key, request, err := pki.NewRequest()
-	if err != nil {
-		t.Fatal(err)
-	}
-	certPEM, err := a.member.Issuer.IssueClient(t.Context(), &argonv1.IssueClientCertificateRequest{Name: "alice", CertificateRequest: request}, nil, time.Hour, "server s1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	key, certPEM := a.issueClient("alice")
 	keyPEM, err := pki.EncodeKey(key)
 	if err != nil {
 		t.Fatal(err)

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -20,14 +19,7 @@ import (
 // client issues a client certificate and returns the ID of the CA that signed it.
 func (s *testServer) client(name string) string {
 	s.w.t.Helper()
-	_, request, err := pki.NewRequest()
-	if err != nil {
-		s.w.t.Fatal(err)
-	}
-	text, err := s.member.Issuer.IssueClient(s.w.t.Context(), &argonv1.IssueClientCertificateRequest{Name: name, CertificateRequest: request}, nil, time.Hour, "server s1")
-	if err != nil {
-		s.w.t.Fatal(err)
-	}
+	_, text := s.issueClient(name)
 	cert, err := pki.ParseCertificate([]byte(text))
 	if err != nil {
 		s.w.t.Fatal(err)

@@ -133,9 +133,10 @@ type Members interface {
 	KeyPin() string
 	ListTokens(ctx context.Context) ([]*argonv1.Token, error)
 	DeleteToken(ctx context.Context, id string) error
-	IssueClient(
-		ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, ttl time.Duration, by string,
-	) (certificatePEM string, err error)
+	// SignClient signs a client certificate, and returns the record that the caller must store.
+	SignClient(
+		ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration,
+	) (certificatePEM string, _ *argonv1.ClientCertificate, _ error)
 	// Backup streams a backup of the catalog, together with the cluster's keys.
 	Backup(ctx context.Context, without bool, send func([]byte) error) error
 	// LeaderID returns the ID of the server that runs the controller, or "" if it is unknown.

@@ -19,9 +19,6 @@ import (
 // MiB.
 const MaxMessage = 4 << 20
 
-// vncPath is the path at which browsers open a machine's display.
-const vncPath = "/vnc"
-
 // Local is the server that the API runs on. It is safe for concurrent use.
 type Local interface {
 	resource.Local
@@ -69,7 +66,6 @@ func New(local Local, log *slog.Logger) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", releaseResponses(&router{api: a}))
-	mux.HandleFunc("GET "+vncPath, a.webDisplay)
 	mux.HandleFunc("GET "+metricsPath, a.metrics)
 	mux.Handle("/debug/pprof/", a.profiles())
 	mux.HandleFunc("GET "+clusters.InstallPath+"{token}", a.installScript)

@@ -316,8 +316,10 @@ func (fakeMembers) KeyPin() string { return "cGlu" }
 func (fakeMembers) ListTokens(context.Context) ([]*argonv1.Token, error) { return nil, nil }
 func (fakeMembers) DeleteToken(context.Context, string) error            { return catalog.ErrNotFound }
 
-func (fakeMembers) IssueClient(context.Context, *argonv1.IssueClientCertificateRequest, *catalogv1.User, time.Duration, string) (string, error) {
-	return "PEM", nil
+func (fakeMembers) SignClient(
+	_ context.Context, req *argonv1.IssueClientCertificateRequest, _ time.Duration,
+) (string, *argonv1.ClientCertificate, error) {
+	return "PEM", &argonv1.ClientCertificate{Serial: catalog.NewID(), Client: req.GetName()}, nil
 }
 
 func (fakeMembers) Backup(_ context.Context, _ bool, send func([]byte) error) error {

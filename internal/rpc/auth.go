@@ -107,10 +107,7 @@ func (a *API) identifyBearer(ctx context.Context, address, token string) (c reso
 func (a *API) inProject(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := r.Header.Get(client.ProjectHeader)
-		if r.URL.Path == vncPath {
-			name = r.URL.Query().Get("project")
-		}
-		if name != "" && takesProject(permissionOf(procedureAt(r.URL.Path))) {
+		if name != "" && takesProject(permissionOf(r.URL.Path)) {
 			if err := resource.CheckName(catalog.KindProject, name); err != nil {
 				a.refuseCall(w, r, err)
 				return

@@ -159,7 +159,7 @@ func TestAnonymousCallers(t *testing.T) {
 	if all[argonv1connect.MachineServiceConsoleProcedure] == "" || len(all) < 40 {
 		t.Fatalf("found only %d procedures", len(all))
 	}
-	all["/vnc"], all["/nothing"] = "", ""
+	all["/nothing"] = ""
 	for procedure, contentType := range all {
 		if allowsAnonymous(procedure) { // testdata/roles.txt lists these.
 			continue

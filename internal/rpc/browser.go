@@ -78,7 +78,7 @@ func setSecurityHeaders(h http.Header) {
 func isPage(r *http.Request) bool {
 	under := func(prefix string) bool { return strings.HasPrefix(r.URL.Path, prefix) }
 	return (r.Method == http.MethodGet || r.Method == http.MethodHead) &&
-		!slices.ContainsFunc([]string{apiPrefix, metricsPath, vncPath, clusters.InstallPath, "/debug/"}, under)
+		!slices.ContainsFunc([]string{apiPrefix, metricsPath, clusters.InstallPath, "/debug/"}, under)
 }
 
 // redirectToVoter sends the browser to a voter if this server is confined, and reports whether it

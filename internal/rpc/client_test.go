@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"net/http"
 	"testing"
 	"time"
@@ -89,6 +90,45 @@ func TestRevokedClient(t *testing.T) {
 func TestUnrecordedClient(t *testing.T) {
 	_, err := call(t, newFixture(t).asClient("9", "dave").cluster.Status, &argonv1.StatusRequest{})
 	wantError(t, err, connect.CodePermissionDenied, "revoked")
+}
+
+// A connection outlives the TLS handshake that checked its certificate.
+func TestExpiredClient(t *testing.T) {
+	w := newFixture(t)
+	w.addClient("1", "alice")
+	alice := w.asClient("1", "alice")
+	w.env.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
+	_, err := call(t, alice.cluster.Status, &argonv1.StatusRequest{})
+	wantError(t, err, connect.CodePermissionDenied, "expired")
+}
+
+// revokingMembers revokes a client while the certificate that the client has requested is being signed.
+type revokingMembers struct {
+	fakeMembers
+	revoke func()
+}
+
+func (m revokingMembers) SignClient(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration,
+) (string, *argonv1.ClientCertificate, error) {
+	m.revoke()
+	return m.fakeMembers.SignClient(ctx, req, ttl)
+}
+
+func TestRenewalDoesNotSurviveRevocation(t *testing.T) {
+	w := newFixture(t)
+	w.addClient("1", "alice")
+	w.env.Members = revokingMembers{revoke: func() {
+		if _, err := w.cluster.RevokeClient(t.Context(), &argonv1.RevokeClientRequest{Client: "alice"}); err != nil {
+			t.Error(err)
+		}
+	}}
+	// The service is called directly, because the transport cancels a revoked call only a moment later.
+	ctx := resource.WithCaller(t.Context(), resource.Caller{Kind: resource.Client, ID: "alice", Serial: "1"})
+	_, err := clusters.Service{Env: w.env}.IssueClientCertificate(ctx, &argonv1.IssueClientCertificateRequest{Name: "alice"})
+	if reason := resource.ReasonOf(ctx, err); reason != resource.ReasonNotAllowed {
+		t.Errorf("the renewal ended with the reason %v: %v", reason, err)
+	}
 }
 
 // addClient records a certificate that has no user.

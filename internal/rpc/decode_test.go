@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"encoding/binary"
 	"errors"
 	"io"
 	"log/slog"
@@ -64,6 +65,24 @@ func TestUnknownInputIsRefused(t *testing.T) {
 		if !strings.Contains(string(body)+res.Header.Get("Grpc-Message"), c.want) {
 			t.Errorf("%s%s %q: got %q, want %q", c.rpc, c.query, c.body, body, c.want)
 		}
+	}
+}
+
+// gRPC sends an error in trailers. A connection keeps their buffer, and a forwarding server limits their size.
+func TestErrorsDoNotQuoteLargeInput(t *testing.T) {
+	w := newTenants(t)
+	message := `{"` + strings.Repeat("é", 1<<19) + `": 1}`
+	body := string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
+	for _, rpc := range []string{"DeleteResource", "WatchResources"} {
+		res, err := w.root.server.Client().Post(w.root.server.URL+procedureNamed(rpc), "application/grpc-web+json", strings.NewReader(body))
+		w.must(err)
+		w.must(res.Body.Close())
+		if got := res.Header.Get("Grpc-Message"); !strings.Contains(got, "unknown field") || len(got) > 3*maxErrorBytes {
+			t.Errorf("%s: the error has %d bytes: %.100s", rpc, len(got), got)
+		}
+	}
+	if got := toConnect(resource.Errorf(resource.ReasonNotFound, "%s", message)).Message(); len(got) > maxErrorBytes {
+		t.Errorf("an operation's error has %d bytes", len(got))
 	}
 }
 

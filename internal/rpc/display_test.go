@@ -6,14 +6,11 @@ import (
 	"io"
 	"io/fs"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
 
 	"connectrpc.com/connect"
-	"github.com/coder/websocket"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -120,53 +117,6 @@ func TestScreenshot(t *testing.T) {
 	}
 	if stream.Err() != nil || string(got) != strings.Repeat("picture", 100_000) {
 		t.Errorf("got %d bytes, %v", len(got), stream.Err())
-	}
-}
-
-// The WebSocket display endpoint carries the same bytes and enforces the same permissions as the
-// RPC.
-func TestWebDisplay(t *testing.T) {
-	w, _ := withMachine(t)
-	api := New(w.local, w.env.Log)
-	server := httptest.NewServer(ForSocket(api.Handler()))
-	defer server.Close()
-	closed := httptest.NewServer(api.Handler()) // no authenticated caller
-	defer closed.Close()
-
-	c, _, err := websocket.Dial(t.Context(), server.URL+"/vnc?machine=web", &websocket.DialOptions{Subprotocols: []string{"binary"}})
-	w.must(err)
-	conn := websocket.NetConn(t.Context(), c, websocket.MessageBinary)
-	w.must(func() error { _, err := conn.Write([]byte("hello")); return err }())
-	got := make([]byte, len("RFB 003.008\nhello"))
-	if _, err := io.ReadFull(conn, got); err != nil || string(got) != "RFB 003.008\nhello" {
-		t.Errorf("got %q, %v", got, err)
-	}
-	w.must(conn.Close())
-
-	for name, c := range map[string]struct {
-		url    string
-		origin string
-		status int
-	}{
-		"unauthenticated":  {closed.URL + "/vnc?machine=web", "", http.StatusUnauthorized},
-		"cross-origin":     {server.URL + "/vnc?machine=web", "https://evil.example", http.StatusForbidden},
-		"no such machine":  {server.URL + "/vnc?machine=none", "", http.StatusNotFound},
-		"stopped machine":  {server.URL + "/vnc?machine=off", "", http.StatusConflict},
-		"no machine named": {server.URL + "/vnc", "", http.StatusNotFound},
-	} {
-		header := http.Header{}
-		if c.origin != "" {
-			header.Set("Origin", c.origin)
-		}
-		conn, res, err := websocket.Dial(t.Context(), c.url, &websocket.DialOptions{HTTPHeader: header})
-		if err == nil {
-			_ = conn.CloseNow()
-			t.Errorf("%s: connection was accepted", name)
-			continue
-		}
-		if res == nil || res.StatusCode != c.status {
-			t.Errorf("%s: got %v, %v", name, res, err)
-		}
 	}
 }
 

@@ -3,14 +3,19 @@ package rpc
 import (
 	"context"
 	"errors"
+	"net/http"
 	"strings"
 
 	"connectrpc.com/connect"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/errcode"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/resource"
 )
+
+// maxErrorBytes limits an error's message. gRPC sends the message in trailers, which count toward no caller's limits.
+const maxErrorBytes = 16 << 10
 
 // asConnect converts the error of an API call to a Connect error. Every error that a call returns
 // passes through this function. asConnect assigns a reason code to an error that lacks one, and
@@ -34,10 +39,30 @@ func toConnect(err *resource.Error) *connect.Error {
 		code = connect.CodeOf(err.Transport)
 	}
 	coded := connect.NewError(code, err.Err)
+	if text := coded.Message(); len(text) > maxErrorBytes {
+		coded = connect.NewError(code, errors.New(fieldlimit.TruncateTo(text, maxErrorBytes)))
+	}
 	if d, failed := connect.NewErrorDetail(err.Detail); failed == nil { // Encoding cannot fail.
 		coded.AddDetail(d)
 	}
 	return coded
+}
+
+// webStatus maps a Connect code to an HTTP status.
+func webStatus(c connect.Code) int {
+	switch c {
+	case connect.CodeUnauthenticated:
+		return http.StatusUnauthorized
+	case connect.CodePermissionDenied:
+		return http.StatusForbidden
+	case connect.CodeNotFound:
+		return http.StatusNotFound
+	case connect.CodeFailedPrecondition:
+		return http.StatusConflict
+	case connect.CodeUnavailable:
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusInternalServerError
 }
 
 // fromConnect converts a Connect error, as returned by a stream or by another server, to a

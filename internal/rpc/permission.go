@@ -76,14 +76,6 @@ func (a *API) authorizeRequest(ctx context.Context, procedure string, request an
 	})
 }
 
-// procedureAt returns the RPC whose permission applies to a URL path.
-func procedureAt(path string) string {
-	if path == vncPath {
-		return argonv1connect.MachineServiceDisplayProcedure
-	}
-	return path
-}
-
 // actsOnProject reports whether an RPC acts on the objects of exactly one project.
 func actsOnProject(perm *argonv1.Permission) bool {
 	return perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_PROJECT || perm.GetScope() == argonv1.AccessScope_ACCESS_SCOPE_HOST
@@ -197,6 +189,10 @@ func checkCredential(st *catalog.State, c resource.Caller, now time.Time) error 
 				Suggest(resource.Remedy(resource.ActionCreate, "client", ""))
 		} else if r.GetUserId() != "" && !active {
 			return resource.Errorf(resource.ReasonNotAllowed, "user %s is disabled", r.GetUser())
+		}
+		if !c.Expires.IsZero() && now.After(c.Expires) { // The connection may be older than that.
+			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s has expired", c.ID).
+				Suggest(resource.Remedy(resource.ActionCreate, "client", ""))
 		}
 	}
 	return nil

@@ -27,7 +27,7 @@ func (a *API) whileAuthorized(h http.Handler) http.Handler {
 		}
 		var authorized func(*catalog.State) bool
 		if env != nil {
-			authorized = revocable(r.Context(), env, procedureAt(r.URL.Path))
+			authorized = revocable(r.Context(), env, r.URL.Path)
 		}
 		if authorized == nil {
 			h.ServeHTTP(w, r)

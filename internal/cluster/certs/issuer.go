@@ -11,7 +11,6 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
@@ -20,23 +19,22 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/pki"
 )
 
-// IssueClient signs a certificate for a remote administrator and records it in the catalog. req
-// carries a DER-encoded PKCS #10 request. The "life" argument is the certificate's lifetime, and
-// the "by" argument identifies the requester.
-func (i *Issuer) IssueClient(
-	ctx context.Context, req *argonv1.IssueClientCertificateRequest, owner *catalogv1.User, life time.Duration, by string,
-) (string, error) {
+// SignClient signs a certificate for a remote administrator or a monitoring system. req carries a DER-encoded PKCS #10
+// request. The certificate has no rights until the caller has stored the returned record.
+func (i *Issuer) SignClient(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, life time.Duration,
+) (certificatePEM string, _ *argonv1.ClientCertificate, _ error) {
 	p, err := i.Session()
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	caPEM, err := clientCA(ctx, p)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	ca, err := LoadCA(ctx, p, caPEM)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	now := i.Now()
 	who := pki.Identity{Kind: pki.KindClient, ID: req.GetName()}
@@ -45,19 +43,15 @@ func (i *Issuer) IssueClient(
 	}
 	cert, err := ca.IssueClient(req.GetCertificateRequest(), who, life, now)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	if err := dropExpiredClients(ctx, p, now); err != nil {
-		return "", err
+		return "", nil, err
 	}
-	err = p.Store.Clients.Create(ctx, &argonv1.ClientCertificate{
-		Serial: pki.SerialOf(cert), Client: who.ID, Created: timestamppb.New(now), Expires: timestamppb.New(cert.NotAfter), IssuedBy: by,
-		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM), UserId: owner.GetMeta().GetId(), User: owner.GetMeta().GetName(),
-	})
-	if err != nil {
-		return "", err
-	}
-	return string(pki.EncodeCertificate(cert)), nil
+	return string(pki.EncodeCertificate(cert)), &argonv1.ClientCertificate{
+		Serial: pki.SerialOf(cert), Client: who.ID, Created: timestamppb.New(now), Expires: timestamppb.New(cert.NotAfter),
+		MetricsOnly: req.GetMetricsOnly(), Authority: record.CAID(caPEM),
+	}, nil
 }
 
 // clientRetention is how long the record of a client certificate is kept after the certificate

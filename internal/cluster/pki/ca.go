@@ -194,11 +194,11 @@ func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*
 	if err != nil {
 		return nil, fmt.Errorf("parse certificate request: %w", err)
 	}
-	if err := csr.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("verify certificate request signature: %w", err)
-	}
 	if err := checkPublicKey(csr.PublicKey); err != nil {
 		return nil, err
+	}
+	if err := csr.CheckSignature(); err != nil {
+		return nil, fmt.Errorf("verify certificate request signature: %w", err)
 	}
 	if template.SerialNumber, err = newSerial(); err != nil {
 		return nil, err
@@ -213,7 +213,10 @@ func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*
 	return x509.ParseCertificate(der)
 }
 
-// checkPublicKey rejects keys that are too weak to be trusted for years.
+var errKeyType = errors.New("unsupported key in the certificate request (want ECDSA P-256, Ed25519 or RSA of 2048 to 8192 bits)")
+
+// checkPublicKey rejects keys that are too weak to be trusted for years, or so large that verifying a signature can
+// take hours. crypto/tls has the same upper limit.
 func checkPublicKey(key any) error {
 	switch k := key.(type) {
 	case *ecdsa.PublicKey:
@@ -223,11 +226,11 @@ func checkPublicKey(key any) error {
 	case ed25519.PublicKey:
 		return nil
 	case *rsa.PublicKey:
-		if k.N.BitLen() >= 2048 {
+		if bits := k.N.BitLen(); bits >= 2048 && bits <= 8192 {
 			return nil
 		}
 	}
-	return errors.New("the certificate request has a weak key: use ECDSA P-256, Ed25519 or RSA of 2048 bits or more")
+	return errKeyType
 }
 
 // RequestForCertificate creates a certificate request for the key of an existing certificate.

@@ -1,6 +1,8 @@
 package protolimit
 
 import (
+	"errors"
+
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
@@ -8,6 +10,8 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
 
 // GRPCOption applies the limit on protobuf elements to all requests of a gRPC server. It replaces
@@ -79,5 +83,9 @@ func (c jsonCodec) Unmarshal(text []byte, v any) error {
 	if err := c.limit.CheckJSON(text); err != nil {
 		return err
 	}
-	return protojson.Unmarshal(text, m)
+	if err := protojson.Unmarshal(text, m); err != nil {
+		// The error quotes the input, and Connect returns it without calling an interceptor.
+		return errors.New(fieldlimit.Truncate(err.Error()))
+	}
+	return nil
 }

@@ -2,13 +2,13 @@ package clusters
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"strconv"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -44,30 +44,25 @@ func (s Service) ListClients(ctx context.Context, req *argonv1.ListClientsReques
 // certificate. That cannot lock them out, because an administrator can always connect through a
 // server's local socket.
 func (s Service) RevokeClient(ctx context.Context, req *argonv1.RevokeClientRequest) (*argonv1.RevokeClientResponse, error) {
-	st, err := s.Env.CurrentState(ctx)
-	if err != nil {
-		return nil, err
-	}
 	by := s.Env.CallerName(ctx)
 	res := &argonv1.RevokeClientResponse{}
-	for c := range st.Clients.Values() {
-		if c.GetSerial() != req.GetClient() && c.GetClient() != req.GetClient() {
-			continue
-		}
-		rec, err := s.Env.Store.Clients.Update(ctx, c.GetSerial(), func(c *argonv1.ClientCertificate) error {
-			if c.Revoked != nil {
-				return catalog.ErrUnchanged
+	err := s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		res.Revoked = nil
+		for c := range st.Clients.Values() {
+			if c.GetSerial() != req.GetClient() && c.GetClient() != req.GetClient() {
+				continue
 			}
-			c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()), by
-			return nil
-		})
-		if errors.Is(err, catalog.ErrNotFound) {
-			continue
+			if c.GetRevoked() == nil {
+				c = proto.CloneOf(c)
+				c.Revoked, c.RevokedBy = timestamppb.New(s.Env.Now()), by
+				txn.Put(c)
+			}
+			res.Revoked = append(res.Revoked, c)
 		}
-		if err != nil {
-			return nil, err
-		}
-		res.Revoked = append(res.Revoked, rec)
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	if len(res.Revoked) == 0 {
 		return nil, resource.Errorf(resource.ReasonNotFound, "no client has the name or serial number %q", req.GetClient()).
@@ -143,6 +138,20 @@ func (s Service) certificateOwner(
 		return nil, nil
 	}
 	return access.Account(ctx, s.Env, req.GetUser())
+}
+
+// recordCertificate stores the record of a new certificate. It conflicts with a revocation of the caller's certificate,
+// so that whoever has stolen a certificate cannot stay ahead by renewing it.
+func (s Service) recordCertificate(ctx context.Context, issued *argonv1.ClientCertificate) error {
+	return s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
+		if caller := st.Clients.Get(resource.CallerFrom(ctx).Serial); caller.GetRevoked() != nil {
+			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", caller.GetClient())
+		} else if caller != nil {
+			txn.Touch(caller)
+		}
+		txn.Create(issued)
+		return nil
+	})
 }
 
 func isRenewal(st *catalog.State, old *argonv1.ClientCertificate, req *argonv1.IssueClientCertificateRequest, ttl time.Duration) bool {

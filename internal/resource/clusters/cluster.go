@@ -401,7 +401,11 @@ func (s Service) IssueClientCertificate(
 	if err != nil {
 		return nil, err
 	}
-	pem, err := s.Env.Members.IssueClient(ctx, req, owner, ttl, by)
+	pem, issued, err := s.Env.Members.SignClient(ctx, req, ttl)
+	if err == nil {
+		issued.IssuedBy, issued.UserId, issued.User = by, owner.GetMeta().GetId(), owner.GetMeta().GetName()
+		err = s.recordCertificate(ctx, issued)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for client %s: %w", req.GetName(), err)
 	}

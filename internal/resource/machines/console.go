@@ -43,7 +43,7 @@ func (s Service) Console(ctx context.Context, stream consoleStream) error {
 	if err != nil {
 		return s.Env.GuestError(m, "console", err)
 	}
-	return Pipe(ctx, skipShownHistory(console, first.GetShown()), first.GetData(), func() ([]byte, error) {
+	return pipe(ctx, skipShownHistory(console, first.GetShown()), first.GetData(), func() ([]byte, error) {
 		msg, err := stream.Receive()
 		return msg.GetData(), err
 	}, func(data []byte) error {
@@ -131,9 +131,9 @@ func (r *resumedConsole) Read(p []byte) (int, error) {
 	return r.ReadWriteCloser.Read(p)
 }
 
-// Pipe copies data between a caller and a guest's console or display until either side ends. The
+// pipe copies data between a caller and a guest's console or display until either side ends. The
 // goroutine that reads from the caller exits when the handler's stream is closed.
-func Pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive func() ([]byte, error), send func([]byte) error) error {
+func pipe(ctx context.Context, guest io.ReadWriteCloser, first []byte, receive func() ([]byte, error), send func([]byte) error) error {
 	stop := context.AfterFunc(ctx, func() { _ = guest.Close() })
 	defer stop()
 	go func() {

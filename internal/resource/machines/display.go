@@ -23,11 +23,11 @@ func (s Service) Display(ctx context.Context, stream displayStream) error {
 	if err != nil {
 		return err
 	}
-	screen, err := OpenDisplay(ctx, s.Env, first.GetName())
+	screen, err := openDisplay(ctx, s.Env, first.GetName())
 	if err != nil {
 		return err
 	}
-	return Pipe(ctx, screen, first.GetData(), func() ([]byte, error) {
+	return pipe(ctx, screen, first.GetData(), func() ([]byte, error) {
 		m, err := stream.Receive()
 		return m.GetData(), err
 	}, func(data []byte) error {
@@ -35,8 +35,8 @@ func (s Service) Display(ctx context.Context, stream displayStream) error {
 	})
 }
 
-// OpenDisplay opens a machine's display on whichever server runs it.
-func OpenDisplay(ctx context.Context, env *resource.Env, name string) (io.ReadWriteCloser, error) {
+// openDisplay opens a machine's display on whichever server runs it.
+func openDisplay(ctx context.Context, env *resource.Env, name string) (io.ReadWriteCloser, error) {
 	m, here, err := findGuest(ctx, env, name)
 	if err != nil {
 		return nil, err

@@ -24,6 +24,8 @@ import (
 const (
 	maxPEMBytes = 32 << 10
 	minRSABits  = 2048
+	// maxRSABits is the limit of Go's TLS client. It also bounds the CPU time of a handshake.
+	maxRSABits = 8192
 )
 
 // Certificate is a stored certificate. The zero value means that there is none.
@@ -53,8 +55,8 @@ func Parse(chainPEM, keyPEM []byte, now time.Time) (*tls.Certificate, error) {
 	case len(leaf.ExtKeyUsage) > 0 && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth):
 		return nil, errors.New("certificate is not valid for TLS server authentication")
 	case !browsersAccept(leaf.PublicKey):
-		return nil, fmt.Errorf("browsers do not accept this %v key (want ECDSA P-256 or P-384, or RSA of at least %d bits)",
-			leaf.PublicKeyAlgorithm, minRSABits)
+		return nil, fmt.Errorf("browsers do not accept this %v key (want ECDSA P-256 or P-384, or RSA of %d to %d bits)",
+			leaf.PublicKeyAlgorithm, minRSABits, maxRSABits)
 	}
 	if _, err := x509.ParseCertificates(slices.Concat(pair.Certificate[1:]...)); err != nil {
 		return nil, fmt.Errorf("parse intermediate certificates: %w", err)
@@ -67,7 +69,7 @@ func browsersAccept(key crypto.PublicKey) bool {
 	case *ecdsa.PublicKey:
 		return key.Curve == elliptic.P256() || key.Curve == elliptic.P384()
 	case *rsa.PublicKey:
-		return key.N.BitLen() >= minRSABits
+		return key.N.BitLen() >= minRSABits && key.N.BitLen() <= maxRSABits
 	}
 	return false
 }
