@@ -29,8 +29,8 @@ type contentPart struct {
 	id string
 	// data is the cloud-init content. It is nil if the record holds only the content's checksum.
 	data []byte
-	// previousID is the ID of the content blob that the record referred to before this change. It
-	// is empty if the ID has not changed.
+	// previousID is the ID of the content blob that the record referred to before this change. Only
+	// descriptor.replace sets it.
 	previousID string
 }
 
@@ -55,10 +55,7 @@ func extractContent(b *argonv1.CloudInit) (contentPart, error) {
 		return contentPart{}, fmt.Errorf("catalog: encode cloud-init data: %w", err)
 	}
 	sum := sha256.Sum256(data)
-	p := contentPart{id: hex.EncodeToString(sum[:]), data: data, previousID: b.GetContentId()}
-	if p.previousID == p.id {
-		p.previousID = ""
-	}
+	p := contentPart{id: hex.EncodeToString(sum[:]), data: data}
 	b.UserData, b.NetworkConfig, b.ContentId = nil, nil, p.id
 	return p, nil
 }
@@ -122,6 +119,9 @@ func contentChangesOf(changes []change) contentChanges {
 	p := contentChanges{written: map[string]bool{}, needed: map[string]bool{}}
 	for _, c := range changes {
 		id := c.part.id
+		if was := c.part.previousID; was != "" && was != id {
+			p.ops, p.released = append(p.ops, clientv3.OpDelete(contentRefKey(was, c.key))), append(p.released, was)
+		}
 		if id == "" {
 			continue
 		}
@@ -135,9 +135,6 @@ func contentChangesOf(changes []change) contentChanges {
 			p.ops, p.written[id] = append(p.ops, putOnce(contentPrefix+id, string(c.part.data))), true
 		}
 		p.needed[id] = true
-		if was := c.part.previousID; was != "" {
-			p.ops, p.released = append(p.ops, clientv3.OpDelete(contentRefKey(was, c.key))), append(p.released, was)
-		}
 	}
 	return p
 }
@@ -170,8 +167,7 @@ func dropContent(ctx context.Context, e etcd, id string) error {
 }
 
 // SweepContent deletes the cloud-init content blobs that no record refers to. Such blobs are left
-// behind when a machine's cloud-init configuration is removed, or when a writer exits right after
-// changing a record. st may be a stale snapshot of the catalog.
+// behind when a writer exits right after changing a record. st may be a stale snapshot of the catalog.
 func (s *Store) SweepContent(ctx context.Context, st *State) error {
 	refs, err := s.etcd.Get(ctx, contentOfPrefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {

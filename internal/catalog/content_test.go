@@ -49,7 +49,7 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 	}
 	put := func(m *catalogv1.Machine) {
 		t.Helper()
-		if err := s.Machines.Put(ctx, m); err != nil {
+		if err := s.Txn().PutMachine(m, get(m)).Commit(ctx); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -83,9 +83,7 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 		t.Fatal(err)
 	}
 	a = get(a)
-	was := a.GetSpec().GetCloudInit().GetContentId()
 	a.Spec.CloudInit = userData("x")
-	a.Spec.CloudInit.ContentId = was
 	put(a)
 	has(get(a), userData("x"))
 	if err := s.Machines.Delete(ctx, get(b)); err != nil {
@@ -101,12 +99,21 @@ func TestLargeValuesAreStoredSeparately(t *testing.T) {
 		t.Fatal(err)
 	}
 	has(get(a), userData("a"))
+	if n := contents(t, cli); n != 1 {
+		t.Errorf("%d content values, want 1 for the remaining machine", n)
+	}
 	if err := s.SweepContent(ctx, state(t, s)); err != nil {
 		t.Fatal(err)
 	}
 	has(get(a), userData("a"))
-	if n := contents(t, cli); n != 1 {
-		t.Errorf("%d content values, want 1 for the remaining machine", n)
+	// No limit counts data without a record, so it must not wait for a sweep.
+	for _, b := range []*argonv1.CloudInit{nil, userData("a")} {
+		a = get(a)
+		a.Spec.CloudInit = b
+		put(a)
+		if n := contents(t, cli); (n == 0) != (b == nil) {
+			t.Errorf("%d content values for %d bytes of user data", n, len(b.GetUserData()))
+		}
 	}
 	// A record cannot refer to a cloud-init content blob that does not exist.
 	gone := machine("gone")
@@ -158,7 +165,7 @@ func TestInlineContentIsMigrated(t *testing.T) {
 }
 
 // SweepContent deletes the cloud-init content blobs that no record refers to. Such blobs are left
-// behind by an interrupted writer, or when a machine's cloud-init data is removed.
+// behind by an interrupted writer, or by an update that does not pass the previous record.
 func TestSweepContent(t *testing.T) {
 	s, cli := newStore(t)
 	ctx := t.Context()

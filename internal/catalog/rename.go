@@ -7,8 +7,8 @@ import (
 )
 
 // PutMachine adds an update of machine m to the transaction. The update may change the machine's
-// name and addresses, and releases the old ones. The argument "was" is the machine's record before
-// the change. The commit fails with ErrExists if the new name is taken. It fails with ErrConflict
+// name, addresses and cloud-init data, and releases the old ones. The argument "was" is the machine's
+// record before the change. The commit fails with ErrExists if the new name is taken. It fails with ErrConflict
 // if an address is taken or a network no longer exists.
 func (x *Txn) PutMachine(m, was *catalogv1.Machine) *Txn {
 	return machines.replace(x.checkSpec(m), m, was)
@@ -30,6 +30,9 @@ func (t descriptor[T]) replace(x *Txn, next, previous Record) *Txn {
 		c.ops = append(c.ops, clientv3.OpDelete(from), clientv3.OpPut(to, t.id(r)))
 	}
 	c.claim(t.id(r), t.claimed(r), t.claimed(was))
+	if t.cloudInit != nil {
+		c.part.previousID = t.cloudInit(was).GetContentId()
+	}
 	return x
 }
 

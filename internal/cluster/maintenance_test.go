@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -48,12 +49,12 @@ func TestCatalogQuota(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 1000 { // This writes more than etcd's own quota.
-		_, err = store.Machines.Update(ctx, m.GetMeta().GetId(), func(m *catalogv1.Machine) error {
-			was := m.GetSpec().GetCloudInit().GetContentId()
-			m.Spec.CloudInit = randomCloudInit(60_000)
-			m.Spec.CloudInit.ContentId = was
-			return nil
-		})
+		was, err := store.Machines.Get(ctx, m.GetMeta().GetId())
+		if err == nil {
+			next := proto.CloneOf(was)
+			next.Spec.CloudInit = randomCloudInit(60_000)
+			err = store.Txn().PutMachine(next, was).Commit(ctx)
+		}
 		if err != nil {
 			t.Fatalf("update %d: %v", i, err)
 		}

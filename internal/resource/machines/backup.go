@@ -35,9 +35,7 @@ func PlanRestore(ctx context.Context, w standard.Write, old, m *catalogv1.Machin
 		return err
 	}
 	if c := s.GetCloudInit(); c != nil {
-		if c.ContentId = ""; len(c.GetUserData())+len(c.GetNetworkConfig()) > 0 {
-			c.ContentId = old.GetSpec().GetCloudInit().GetContentId() // the content that is being replaced
-		}
+		c.ContentId = "" // The backup has the data itself.
 	}
 	w.Txn.Serialize(w.State.Revision)
 	return w.Put(ctx, Kind(), old, m)

@@ -56,9 +56,6 @@ func nextCloudInit(old, next *argonv1.CloudInit) (*argonv1.CloudInit, error) {
 		return old, nil
 	}
 	next.Revision++
-	if is.GetContentId() != "" {
-		next.ContentId = old.GetContentId() // the content that is being replaced
-	}
 	return next, nil
 }
 
