@@ -439,6 +439,29 @@ func TestJob(t *testing.T) {
 	}
 }
 
+// A quota covers only as many tasks as may run at once, however the earlier ones have come to run.
+func TestJobCountsEveryRunningTask(t *testing.T) {
+	for name, other := range map[string]struct {
+		number  uint32
+		desired argonv1.DesiredState
+	}{
+		"a later task runs":          {2, argonv1.DesiredState_DESIRED_STATE_RUNNING},
+		"a surplus task is stopping": {3, argonv1.DesiredState_DESIRED_STATE_REMOVED},
+	} {
+		app := jobApp(&argonv1.Job{Tasks: 2, Parallel: 1})
+		app.Run = 1
+		r := newAppCluster(t, app, "a")
+		task := r.machine("t", "a", other.desired, argonv1.MachineState_MACHINE_STATE_RUNNING)
+		task.InstanceOf = &argonv1.InstanceOf{AppId: "g", Number: other.number, Run: 1}
+		r.Relink()
+		for _, a := range Plan(r.State, r.now, r.seen, map[string]bool{}) {
+			if len(a.Create) > 0 {
+				t.Errorf("%s: %s", name, a.Why)
+			}
+		}
+	}
+}
+
 // A task's server may already have begun to delete it, so its removal is final.
 func TestJobDoesNotReviveRemovedTask(t *testing.T) {
 	for _, desired := range []argonv1.DesiredState{

@@ -34,7 +34,12 @@ func (p *Planner) job(app *catalogv1.App, instances map[uint32]*catalogv1.Machin
 		return
 	}
 	job := app.GetSpec().GetJob()
-	active, ended, failed := uint32(0), uint32(0), uint32(0)
+	var active, ended, failed uint32
+	for _, m := range instances {
+		if isActive(m) {
+			active++
+		}
+	}
 	problem := ""
 	for number := uint32(1); number <= appplan.Count(app.GetSpec()); number++ {
 		m := instances[number]
@@ -46,23 +51,23 @@ func (p *Planner) job(app *catalogv1.App, instances map[uint32]*catalogv1.Machin
 			ended++
 			failed++
 		case record.ToRemove(m): // the task is recreated once it is gone
-			active++
 		case app.GetDesired() != argonv1.DesiredState_DESIRED_STATE_RUNNING:
 			if m != nil {
 				p.syncInstance(app, m)
 			}
 		case app.GetRun() == 0 || app.GetRunEnded() != nil: // waiting for the next run
-		case job.GetParallel() > 0 && active >= job.GetParallel():
+		case was == appplan.TaskRunning:
+			p.limitTask(app, m)
+		case !isActive(m) && active >= appplan.Parallelism(job):
 		case m == nil:
 			active++
 			create := func() string { return p.createInstance(app, appplan.Slot{Number: number}) }
 			problem = cmp.Or(problem, p.attempt(number, create))
 		default:
-			if active++; was == appplan.TaskRunning {
-				p.limitTask(app, m)
-			} else {
-				problem = cmp.Or(p.attempt(number, func() string { return p.startTask(app, m) }), problem)
+			if !isActive(m) {
+				active++
 			}
+			problem = cmp.Or(p.attempt(number, func() string { return p.startTask(app, m) }), problem)
 		}
 	}
 	for _, m := range instances {
@@ -74,6 +79,12 @@ func (p *Planner) job(app *catalogv1.App, instances map[uint32]*catalogv1.Machin
 		return
 	}
 	p.updateAppStatus(app, nil, problem)
+}
+
+// isActive reports whether a task counts toward its job's parallelism. A task that is stopping still uses its share
+// of the quota.
+func isActive(m *catalogv1.Machine) bool {
+	return m != nil && (record.ToRun(m) || m.GetAssignment().GetServerId() != "")
 }
 
 // maybeStartRun starts a job's next run if it is due. It returns true if the job needs no further

@@ -97,7 +97,8 @@ func appBytes(st *catalog.State, app *catalogv1.App) int {
 		}
 	}
 	instances, _ := instanceCounts(st, app.GetSpec())
-	return (1+len(app.GetHistory()))*size + int(instances)*(size+len(app.GetSpec().GetVolumes())*recordOverhead)
+	volumes := len(app.GetSpec().GetVolumes()) * recordBytes(app, nil) // A volume may inherit the app's labels.
+	return (1+len(app.GetHistory()))*size + int(instances)*(size+volumes)
 }
 
 func volumeBytes(v *catalogv1.Volume) int {

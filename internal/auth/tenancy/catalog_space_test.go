@@ -31,3 +31,17 @@ func TestEveryProjectKindTakesCatalogSpace(t *testing.T) {
 		t.Error("cloud-init data does not count")
 	}
 }
+
+func TestVolumesCountWithTheLabelsOfTheirApp(t *testing.T) {
+	size := func(volumes ...*argonv1.AppVolume) uint64 {
+		st := catalog.NewState()
+		st.Apps.Put("A", &catalogv1.App{
+			Meta: &argonv1.Meta{Id: "A", Name: "a", Labels: map[string]string{"a": strings.Repeat("x", 10_000)}},
+			Spec: &argonv1.AppSpec{Instances: new(uint32(1)), Volumes: volumes},
+		})
+		return DefinitionBytes(st)
+	}
+	if added := size(&argonv1.AppVolume{Name: "data"}) - size(); added < 10_000 {
+		t.Errorf("a volume adds %d bytes", added)
+	}
+}

@@ -99,7 +99,7 @@ func (u *Usage) addVolume(v *catalogv1.Volume) {
 	free := slices.IndexFunc(v.GetSnapshots(), func(s *argonv1.Snapshot) bool { return s.GetTemporaryFor() != nil })
 	for i, s := range v.GetSnapshots() {
 		if i != free && !record.ForBackup(s) {
-			u.addStorage(cmp.Or(s.GetSizeBytes(), v.GetSizeBytes()), 1)
+			u.addStorage(snapshotBytes(v, s), 1)
 		}
 	}
 }
@@ -119,27 +119,42 @@ func (u *Usage) addMachine(st *catalog.State, m *catalogv1.Machine) {
 }
 
 // reserveCheckpoints adds the storage that the controller and the agents will allocate for a machine's checkpoints
-// without checking the quota.
+// without checking the quota. A scheduled checkpoint counts with the size of its successor, if that is larger.
 func (u *Usage) reserveCheckpoints(st *catalog.State, m *catalogv1.Machine) {
-	var future, withoutSnapshots uint64
+	var future uint64
 	if m.GetSpec().GetCheckpointInterval().AsDuration() > 0 {
 		future = uint64(max(1, m.GetSpec().GetCheckpointsKept())) + 1 // The oldest goes once the next is ready.
 	}
 	for c := range st.CheckpointsOf(m.GetMeta().GetId()) {
-		scheduled := c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED
-		if future > 0 && scheduled && st.Volumes.Has(c.GetMemoryVolumeId()) {
+		memory := st.Volumes.Get(c.GetMemoryVolumeId())
+		switch {
+		case future > 0 && c.GetPurpose() == argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED && memory != nil:
 			future--
-		}
-		if record.BeingTaken(c) && !record.ForSuspend(c) && len(c.GetSnapshots()) == 0 {
-			withoutSnapshots++
+			u.addStorage(excess(workload.MemoryVolumeBytes(m), provisionedBytes(memory)), 1)
+			u.reserveSnapshots(st, m, c, 1)
+		case record.BeingTaken(c) && !record.ForSuspend(c):
+			u.reserveSnapshots(st, m, c, 1)
 		}
 	}
 	if future > 0 {
 		u.addStorage(workload.MemoryVolumeBytes(m), future)
+		u.reserveSnapshots(st, m, nil, future)
 	}
+}
+
+// reserveSnapshots adds n times the bytes by which a machine's disks exceed their snapshots in a checkpoint, which may be nil.
+func (u *Usage) reserveSnapshots(st *catalog.State, m *catalogv1.Machine, c *catalogv1.Checkpoint, n uint64) {
 	for _, id := range m.GetSpec().GetVolumeIds() {
-		u.addStorage(st.Volumes.Get(id).GetSizeBytes(), future+withoutSnapshots)
+		v, taken := st.Volumes.Get(id), uint64(0)
+		if s := record.Snapshot(v, c.GetSnapshots()[id]); s != nil {
+			taken = snapshotBytes(v, s)
+		}
+		u.addStorage(excess(provisionedBytes(v), taken), n)
 	}
+}
+
+func snapshotBytes(v *catalogv1.Volume, s *argonv1.Snapshot) uint64 {
+	return cmp.Or(s.GetSizeBytes(), v.GetSizeBytes())
 }
 
 func (u *Usage) addApp(st *catalog.State, app *catalogv1.App, total, concurrent uint64) {
@@ -190,6 +205,7 @@ func missingBytes(v *catalogv1.Volume, want *argonv1.AppVolume) uint64 {
 //
 // It is an increase to create a volume that an app has reserved, and to exchange one reservation for another. Neither
 // changes the sum, but both together do, so they must not commit concurrently or while the project is over its quota.
+// The same holds for asking for instances while earlier ones are still stopping.
 func UsageChange(st, next *catalog.State, writes []catalog.Write) (before, after Usage) {
 	var added Usage
 	for _, w := range writes {
@@ -200,12 +216,35 @@ func UsageChange(st, next *catalog.State, writes []catalog.Write) (before, after
 		case *catalogv1.Volume:
 			added.addStorage(excess(provisionedBytes(r), provisionedBytes(w.Old.(*catalogv1.Volume))), 1)
 		case *catalogv1.App:
-			added.addStorage(newlyReserved(st, next, w.Old.(*catalogv1.App), r), 1)
+			old := w.Old.(*catalogv1.App)
+			added.addStorage(newlyReserved(st, next, old, r), 1)
+			added.addExcess(desiredUsage(next, r), desiredUsage(st, old))
 		}
 	}
 	before, after = UsageOf(st), UsageOf(next)
-	before.StorageBytes = min(before.StorageBytes, after.StorageBytes-added.StorageBytes)
-	return before, after
+	var kept Usage
+	kept.addExcess(after, added)
+	return Usage{
+		CPUs: min(before.CPUs, kept.CPUs), MemoryBytes: min(before.MemoryBytes, kept.MemoryBytes),
+		StorageBytes: min(before.StorageBytes, kept.StorageBytes), IPs: min(before.IPs, kept.IPs),
+	}, after
+}
+
+// addExcess adds the amounts by which a exceeds b.
+func (u *Usage) addExcess(a, b Usage) {
+	u.CPUs += excess(a.CPUs, b.CPUs)
+	u.MemoryBytes += excess(a.MemoryBytes, b.MemoryBytes)
+	u.IPs += excess(a.IPs, b.IPs)
+	u.addStorage(excess(a.StorageBytes, b.StorageBytes), 1)
+}
+
+// desiredUsage returns the usage of the instances that an app's spec calls for, without their volumes.
+func desiredUsage(st *catalog.State, app *catalogv1.App) Usage {
+	total, concurrent := instanceCounts(st, app.GetSpec())
+	one := Usage{}.WithInstance(st, app.GetSpec().GetTemplate())
+	u := Usage{CPUs: one.CPUs * concurrent, MemoryBytes: one.MemoryBytes * concurrent, IPs: one.IPs * total}
+	u.addStorage(one.StorageBytes, concurrent)
+	return u
 }
 
 // newlyReserved returns the bytes that app reserves in next, and that old has not reserved for the same volumes in st.
@@ -268,7 +307,7 @@ func (u Usage) WithInstance(st *catalog.State, template *argonv1.MachineSpec) Us
 func instanceCounts(st *catalog.State, s *argonv1.AppSpec) (total, concurrent uint64) {
 	switch job := s.GetJob(); {
 	case job != nil:
-		return uint64(job.GetTasks()), uint64(min(job.GetTasks(), cmp.Or(job.GetParallel(), job.GetTasks())))
+		return uint64(job.GetTasks()), uint64(appplan.Parallelism(job))
 	case s.GetSingleton(), record.ServerMount(s.GetTemplate()) != nil:
 		return 1, 1
 	case s.GetEverywhere():

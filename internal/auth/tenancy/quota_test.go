@@ -57,7 +57,8 @@ func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
 	st.Machines.Put("M", m)
 	st.Volumes.Put("V", disk)
 	want := UsageOf(st)
-	for _, id := range []string{"kept", "next"} {
+	for i, id := range []string{"kept", "next"} {
+		n := uint32(i + 1)
 		c := &catalogv1.Checkpoint{
 			Meta: &argonv1.Meta{Id: id, Name: id}, MachineId: "M", MemoryVolumeId: id,
 			Purpose: argonv1.CheckpointPurpose_CHECKPOINT_PURPOSE_SCHEDULED,
@@ -66,9 +67,38 @@ func TestUsageCoversCheckpointsInAdvance(t *testing.T) {
 		st.Checkpoints.Put(id, c)
 		st.Volumes.Put(id, &catalogv1.Volume{Meta: c.GetMeta(), SizeBytes: workload.MemoryVolumeBytes(m)})
 		requested := UsageOf(st)
-		c.Snapshots, disk.Snapshots = map[string]uint32{"V": 1}, append(disk.Snapshots, &argonv1.Snapshot{})
+		c.Snapshots, disk.Snapshots = map[string]uint32{"V": n}, append(disk.Snapshots, &argonv1.Snapshot{Id: n, SizeBytes: 10})
 		if taken := UsageOf(st); requested != want || taken != want {
 			t.Errorf("checkpoint %s changes the usage from %+v to %+v, and then to %+v", id, want, requested, taken)
+		}
+	}
+	// The successors of both checkpoints will be as large as the disk.
+	disk.SizeBytes += 100
+	if got := UsageOf(st).StorageBytes; got != want.StorageBytes+300 {
+		t.Errorf("a disk that grows by 100 bytes changes the usage from %d to %d", want.StorageBytes, got)
+	}
+}
+
+// Instances can take an hour to stop. If a project could exchange them for new ones while it is over its quota, it
+// would gain more with each exchange.
+func TestStoppingInstancesCannotBeExchangedOverQuota(t *testing.T) {
+	app := func(instances uint32) *catalogv1.App {
+		spec := &argonv1.AppSpec{Instances: &instances, Template: &argonv1.MachineSpec{Cpus: 1}}
+		return &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: spec}
+	}
+	st := catalog.NewState()
+	st.Apps.Put("A", app(0))
+	st.Machines.Put("M", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "a-1"}, Spec: &argonv1.MachineSpec{Cpus: 15},
+		InstanceOf: &argonv1.InstanceOf{AppId: "A", Number: 1}, Assignment: &catalogv1.Assignment{ServerId: "S"},
+		Run: &catalogv1.MachineRun{Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED},
+	})
+	next := st.Clone()
+	next.Apps.Put("A", app(15))
+	before, after := UsageChange(st, next, []catalog.Write{{Old: app(0), New: app(15)}})
+	for limit, admitted := range map[uint64]bool{8: false, 15: true} {
+		if _, err := CheckQuota(&argonv1.Quota{Cpus: &limit}, before, after); (err == nil) != admitted {
+			t.Errorf("quota of %d vCPUs: got %v", limit, err)
 		}
 	}
 }

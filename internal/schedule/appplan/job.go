@@ -1,10 +1,12 @@
 package appplan
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
@@ -37,6 +39,11 @@ func TaskState(app *catalogv1.App, m *catalogv1.Machine) TaskPhase {
 		return TaskFailed
 	}
 	return TaskPending
+}
+
+// Parallelism returns how many of a job's tasks may run at once.
+func Parallelism(job *argonv1.Job) uint32 {
+	return min(job.GetTasks(), cmp.Or(job.GetParallel(), job.GetTasks()))
 }
 
 // Due returns when a cron job should next start: the first scheduled time after its last start, or
