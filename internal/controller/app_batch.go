@@ -43,7 +43,8 @@ func (p *Planner) attempt(number uint32, plan func() (problem string)) string {
 	switch {
 	case p.batch.problems[number] != "":
 		p.wait()
-	case p.batch.updates >= maxInstanceUpdates, p.batch.failures >= maxFailedAttempts:
+	case p.batch.updates >= maxInstanceUpdates, p.batch.failures >= maxFailedAttempts,
+		p.batch.updates+p.batch.failures > 0 && p.budget.exhausted():
 		p.wait()
 		p.batch.incomplete = true
 	default:

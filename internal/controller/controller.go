@@ -62,7 +62,7 @@ func Run(ctx context.Context, o Options) error {
 	tick := time.NewTicker(o.Tick)
 	defer tick.Stop()
 	p, c := NewPlanner(), &check{log: o.Log, guard: o.Guard, sync: o.Observer.view.Sync}
-	p.guard, p.queue.slice = o.Guard, planSlice
+	p.guard, p.queue.slice, p.budget.clock = o.Guard, planSlice, time.Now
 	defer c.running.Wait()
 	for {
 		changed := o.Observer.view.Changed()
@@ -76,7 +76,7 @@ func Run(ctx context.Context, o Options) error {
 				// Postpone the first check for missed changes, because a new leader plans every record anyway.
 				c.next = began.Add(checkCostRatio * took)
 			}
-			if len(p.queue.backlog) == 0 && !changes(plan) {
+			if p.caughtUp() && !changes(plan) {
 				if plan = append(plan, c.missed(ctx, p, s)...); len(plan) == 0 {
 					plan = p.Balance()
 				}

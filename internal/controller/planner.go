@@ -42,7 +42,8 @@ type Planner struct {
 	// scrubbing is true while a volume is being scrubbed. Other volumes wait in scrubQueue.
 	scrubbing bool
 	// batch is the work on the instances of the current app.
-	batch batch
+	batch  batch
+	budget appBudget
 
 	// guard isolates the records from each other. It may be nil.
 	guard *quarantine.Guard
@@ -107,7 +108,7 @@ func (p *Planner) plan(st *catalog.State, changes catalog.Changes, now time.Time
 	p.queue.advance(st, now, seen)
 	p.scrubbing = p.anyScrubReady(st)
 	each(p, todo, catalog.KindServer, &st.Servers, p.server)
-	each(p, todo, catalog.KindApp, &st.Apps, p.app)
+	each(p, todo, catalog.KindApp, &st.Apps, p.appWithinBudget)
 	each(p, todo, catalog.KindMachine, &st.Machines, p.machine)
 	each(p, todo, catalog.KindCheckpoint, &st.Checkpoints, p.checkpoint)
 	each(p, todo, catalog.KindMachine, &p.st.Machines, p.schedule)
@@ -139,7 +140,7 @@ func (p *Planner) about(subject catalog.Ref, plan func()) {
 }
 
 // each calls the "plan" function for every pending record of one kind, in ID order. Machines are
-// ordered by priority first.
+// ordered by priority first, and apps by how long they have been deferred.
 func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T], plan func(T)) {
 	ids := slices.Sorted(maps.Keys(todo.records[kind]))
 	if todo.all {
@@ -148,8 +149,11 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 			ids = append(ids, id)
 		}
 	}
-	if kind == catalog.KindMachine {
+	switch kind {
+	case catalog.KindMachine:
 		p.byPriority(ids)
+	case catalog.KindApp:
+		p.budget.beginPass(ids)
 	}
 	for _, id := range ids {
 		if records.Has(id) {
@@ -171,6 +175,9 @@ func (p *Planner) wait() { p.queue.add(p.subject) }
 
 // at queues the record that is being planned, so that it is planned again at time t.
 func (p *Planner) at(t time.Time) { p.queue.addAt(p.subject, t) }
+
+// caughtUp reports whether the last plan has left no work to a later pass for lack of time.
+func (p *Planner) caughtUp() bool { return len(p.queue.backlog) == 0 && len(p.budget.deferred) == 0 }
 
 // Done records that an action of the last plan was applied.
 func (p *Planner) Done(a Action) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"google.golang.org/protobuf/proto"
 
@@ -193,9 +194,12 @@ func instanceNumber(mount *argonv1.AppVolume, volume string) (number uint32, ok 
 		return 1, volume == prefix
 	}
 	rest, ok := strings.CutPrefix(volume, prefix)
-	for digits := 1; ok && digits <= len(rest); digits++ {
+	for digits := 1; ok && digits <= len(rest) && unicode.IsDigit(rune(rest[digits-1])); digits++ {
 		n, err := strconv.ParseUint(rest[:digits], 10, 16)
-		if err == nil && n > 0 && VolumeName(mount, uint32(n)) == volume {
+		if err != nil || n == 0 {
+			break
+		}
+		if VolumeName(mount, uint32(n)) == volume {
 			return uint32(n), true
 		}
 	}
