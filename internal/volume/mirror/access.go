@@ -26,9 +26,8 @@ const (
 	// is needed because a primary first releases the volume in the catalog, and only then tells the
 	// replicas that its session ended cleanly.
 	releaseGrace = 5 * time.Second
-	// sizeLookupTimeout is how long a request to grow a replica waits for the volume's catalog
-	// record to show the larger size.
-	sizeLookupTimeout = 10 * time.Second
+	// lookupTimeout is how long a request waits for the volume's catalog record to allow it.
+	lookupTimeout = 10 * time.Second
 	// confinedMemory is the limit, in bytes, on the request buffers that one confined server (see
 	// Peer.MayInspect) may use across all replicas on this server.
 	confinedMemory = 512 << 20
@@ -39,8 +38,8 @@ type Peer struct {
 	ServerID string
 	// MayInspect allows the server to seal and inspect a replica of a volume that it has not
 	// attached, as `volume promote` does. It never allows reading or writing. A server without
-	// MayInspect is called confined. A confined server also cannot grow a replica beyond the size
-	// in the volume's record.
+	// MayInspect is called confined. A confined server also cannot grow a replica or take a snapshot
+	// unless the volume's record calls for that.
 	MayInspect bool
 }
 
@@ -59,7 +58,7 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 		access, err := accessTo(v, peer, g.Epoch)
 		access.ServerID = peer.ServerID
 		if !peer.MayInspect {
-			access.CheckSize = func(size int64) error { return s.checkSize(ctx, g.VolumeID, size) }
+			access.Check = func(h wire.Header) error { return s.checkRequest(ctx, g.VolumeID, h) }
 			budget, _ := s.budgets.LoadOrStore(peer.ServerID, semaphore.NewWeighted(confinedMemory))
 			access.Memory = budget.(*semaphore.Weighted)
 		}
@@ -100,17 +99,31 @@ func accessTo(v *catalogv1.Volume, peer Peer, epoch uint64) (replica.Access, err
 		v.GetMeta().GetId(), peer.ServerID, epoch, replica.ErrDenied)
 }
 
-// checkSize returns an error if size exceeds both the volume's current size and its desired size.
-func (s *Store) checkSize(ctx context.Context, volumeID string, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, sizeLookupTimeout)
+// checkRequest returns an error if a request would take disk space that the volume's record does not account for.
+func (s *Store) checkRequest(ctx context.Context, volumeID string, h wire.Header) error {
+	switch h.Verb {
+	case wire.Resize, wire.BeginSync:
+		return s.checkRecord(ctx, volumeID, fmt.Sprintf("a size of %d bytes", h.Len), func(v *catalogv1.Volume) bool {
+			return uint64(h.Len) <= max(v.GetSizeBytes(), v.GetDesiredSizeBytes())
+		})
+	case wire.Snapshot: // The snapshot may just have been removed from the record. The replica's agent then deletes it.
+		return s.checkRecord(ctx, volumeID, fmt.Sprint("snapshot ", h.Snapshot), func(v *catalogv1.Volume) bool {
+			return h.Snapshot < v.GetNextSnapshotId()
+		})
+	}
+	return nil
+}
+
+// checkRecord returns replica.ErrDenied unless the volume's record allows something.
+func (s *Store) checkRecord(ctx context.Context, volumeID, what string, allows func(*catalogv1.Volume) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	allows := func(v *catalogv1.Volume) bool { return uint64(size) <= max(v.GetSizeBytes(), v.GetDesiredSizeBytes()) }
 	v, err := s.recentRecord(ctx, volumeID, allows)
 	if err != nil {
-		return fmt.Errorf("look up the size of volume %s: %w: %w", volumeID, replica.ErrDenied, err)
+		return fmt.Errorf("look up volume %s: %w: %w", volumeID, replica.ErrDenied, err)
 	}
 	if !allows(v) {
-		return fmt.Errorf("cannot grow a replica of volume %s to %d bytes, beyond the volume's size: %w", volumeID, size, replica.ErrDenied)
+		return fmt.Errorf("the record of volume %s does not allow %s: %w", volumeID, what, replica.ErrDenied)
 	}
 	return nil
 }

@@ -258,3 +258,18 @@ func TestConfinedPrimaryCannotOutgrowTheRecord(t *testing.T) {
 		})
 	}
 }
+
+// No quota would count such a snapshot, and no maintenance would delete it.
+func TestConfinedPrimaryCannotTakeUnrequestedSnapshots(t *testing.T) {
+	seen, current := attachedTo("a", 5), attachedTo("a", 5)
+	current.NextSnapshotId = 2
+	nc := newGuardedReplica(t, seen, current).connect(mirror.Peer{ServerID: "a"})
+	if _, err := hello(nc, 5, 0); err != nil {
+		t.Fatal(err)
+	}
+	for id, allowed := range map[uint32]bool{1: true, 2: false} {
+		if _, err := request(nc, wire.Header{Verb: wire.Snapshot, Snapshot: id, Generation: 1}, nil); (err == nil) != allowed {
+			t.Errorf("snapshot %d: got %v", id, err)
+		}
+	}
+}

@@ -41,7 +41,7 @@ func (c *Core) readReply(o *op, p *peer, err error) {
 	}
 	switch out := wire.StatusOf(err); {
 	case out == wire.OK:
-	case out == wire.Damaged:
+	case out == wire.Damaged && o.verb != wire.Changed: // Only data can be salvaged.
 		o.damaged |= p.bit
 		c.assignReader(o)
 		return

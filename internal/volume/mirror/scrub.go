@@ -50,7 +50,7 @@ type scrubState struct {
 
 const (
 	// scrubBatch is how many regions with data a scrub compares at once. holeBatch is how many
-	// holes it compares at once. holeBatch is moderate because client writes must wait for the
+	// holes it compares at once, and must not exceed volume.MaxRequest. holeBatch is moderate because client writes must wait for the
 	// regions being compared. The wait is longer if a hole has been filled with data since the
 	// scrub listed it.
 	scrubBatch, holeBatch = 4, 32
@@ -248,9 +248,9 @@ func (c *Core) compareSums(o *op) {
 func (c *Core) regionSums(o *op) (regions []map[uint32]wire.Sum) {
 	answers := map[uint32][]wire.Sum{}
 	for _, p := range c.peers {
-		// Ignore a replica that has left the in-sync set without responding, or that no longer has
-		// the snapshot.
-		if list, err := wire.ParseSums(o.each[p.id]); err == nil && p.role == member && p.healthy() {
+		// Ignore a replica that was added after the request, that has left the in-sync set without
+		// responding, or that no longer has the snapshot.
+		if list, err := wire.ParseSums(o.each[p.id]); err == nil && len(list) > 0 && p.role == member && p.healthy() {
 			answers[p.id] = list
 		}
 	}

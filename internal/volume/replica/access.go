@@ -20,9 +20,9 @@ type Access struct {
 	Epoch uint64
 	// ReadWrite allows all requests. Without it, the connection ends after the reply to Hello.
 	ReadWrite bool
-	// CheckSize returns an error unless the peer is allowed to grow the replica to the given size
-	// in bytes. It may block. If CheckSize is nil, every size is allowed.
-	CheckSize func(size int64) error
+	// Check returns an error if a request is not allowed. It may block, and need not be called for reads and writes.
+	// If Check is nil, every request is allowed.
+	Check func(wire.Header) error
 	// Memory limits the total size in bytes of the buffers for the peer's unanswered requests. All
 	// connections of a peer share this semaphore, whose capacity is at least volume.MaxRequest. Nil
 	// means no limit.

@@ -83,13 +83,14 @@ func (h primary) send(head wire.Header) {
 	}
 }
 
-// The size of a Revert request, which restores a range from a snapshot, is limited because the
-// replica reads the whole range into memory.
-func TestOversizedRevertEndsTheConnection(t *testing.T) {
-	h := newDisk(t).connect(nil)
-	h.send(wire.Header{Verb: wire.Revert, Snapshot: 1, Len: volume.MaxRequest + region})
-	if reply, err := wire.ReadHeader(h.nc, make([]byte, wire.HeaderSize)); !errors.Is(err, io.EOF) {
-		t.Errorf("got %+v, %v; want the end of the connection", reply, err)
+// These requests have no payload, but make the replica read their whole range.
+func TestOversizedRangeEndsTheConnection(t *testing.T) {
+	for _, verb := range []wire.Verb{wire.Revert, wire.Sums} {
+		h := newDisk(t).connect(nil)
+		h.send(wire.Header{Verb: verb, Snapshot: 1, Len: volume.MaxRequest + region})
+		if reply, err := wire.ReadHeader(h.nc, make([]byte, wire.HeaderSize)); !errors.Is(err, io.EOF) {
+			t.Errorf("got %+v, %v; want the end of the connection", reply, err)
+		}
 	}
 }
 

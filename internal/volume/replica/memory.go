@@ -5,13 +5,11 @@ import "github.com/argon-cluster/argon/internal/volume/wire"
 // largePayload is the size of the larger pooled buffers, in bytes.
 const largePayload = 1 << 20
 
-// bufferBytes returns the size of the buffer that a request needs.
+// bufferBytes returns the size of the buffer that a request needs. A request that reads its whole range counts with that
+// range, which also bounds the work that a peer can leave behind when it disconnects.
 func bufferBytes(h wire.Header) int64 {
-	switch h.Verb {
-	case wire.Revert: // Revert reads the whole range to verify it.
+	if h.Verb == wire.Revert || h.Verb == wire.Sums {
 		return h.Len
-	case wire.Sums: // Sums reads one region at a time.
-		return max(h.ResponseBytes(), wire.Grain)
 	}
 	return max(int64(h.Payload), h.ResponseBytes())
 }

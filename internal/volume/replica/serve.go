@@ -90,10 +90,10 @@ type serverConn struct {
 	session     *Session
 	slots       chan struct{} // one per unanswered request
 	readOwner   *readowner.Watchdog
-	found       func(*Replica)      // called with the replica that the primary requested
-	checkSize   func(int64) error   // see Access
-	memory      *semaphore.Weighted // see Access
-	awaitMemory func(n int64) error // acquires n bytes from memory; fails when the connection's context is done
+	found       func(*Replica)          // called with the replica that the primary requested
+	checkAccess func(wire.Header) error // see Access.Check
+	memory      *semaphore.Weighted     // see Access
+	awaitMemory func(n int64) error     // acquires n bytes from memory; fails when the connection's context is done
 
 	reading sync.Mutex // held by the read owner; guards in and err
 	in      *bufio.Reader
@@ -235,7 +235,7 @@ func (c *serverConn) seal(ctx context.Context, store Manager, g wire.Greeting, j
 		session, info, err = r.AwaitSeal(ctx, g.Epoch, access.ServerID)
 	}
 	if access.ReadWrite {
-		c.session, c.checkSize, c.memory = session, access.CheckSize, access.Memory
+		c.session, c.checkAccess, c.memory = session, access.Check, access.Memory
 	}
 	return info, err
 }
@@ -438,8 +438,8 @@ func (c *serverConn) execute(j *job) {
 	if j.done {
 		return
 	}
-	if grows := j.head.Verb == wire.Resize || j.head.Verb == wire.BeginSync; grows && c.checkSize != nil {
-		if err := c.checkSize(j.head.Len); err != nil {
+	if c.checkAccess != nil {
+		if err := c.checkAccess(j.head); err != nil {
 			j.setError(err)
 			return
 		}
