@@ -261,6 +261,7 @@ func (a *API) audit(ctx context.Context, c auditedCall) {
 	// A compromised confined server could make enough calls to evict the older entries.
 	store := !record.Confined(st.Servers.Get(e.GetServerId())) && a.limiter.Take(env.Now(), auditBuckets(ctx, st, e.GetAudit())...) == 0
 	recorded := store && env.Store.Audit.Append(ctx, e) == nil
+	c.user = e.GetAudit().GetUser() // A login has only now been attributed.
 	a.log.Info("audit", "call", e.GetReason(), "project", e.GetProject(), "name", e.GetSubjectName(),
 		"by", c.actor(st, resource.CallerFrom(ctx), e.GetServerId()),
 		"from", e.GetAudit().GetSourceAddress(), "result", record.FormatEnum(e.GetAudit().GetResult()), "recorded", recorded)

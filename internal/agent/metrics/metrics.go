@@ -23,8 +23,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// scrapeTimeout bounds the duration of one scrape.
-const scrapeTimeout = 8 * time.Second
+const (
+	// scrapeTimeout bounds the duration of one scrape.
+	scrapeTimeout = 8 * time.Second
+	// maxScrapes limits the scrapes in progress, including those that their clients have abandoned.
+	maxScrapes = 8
+)
 
 // Server holds the metrics of one server. It is safe for concurrent use.
 type Server struct {
@@ -125,7 +129,7 @@ func (s *Server) Handler(votes func() bool) http.Handler {
 		// A failing collector must not hide the other metrics.
 		ErrorHandling: promhttp.ContinueOnError,
 		ErrorLog:      scrapeErrors{s.log},
-		Timeout:       scrapeTimeout,
+		Timeout:       scrapeTimeout, MaxRequestsInFlight: maxScrapes,
 	})
 }
 

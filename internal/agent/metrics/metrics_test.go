@@ -278,3 +278,25 @@ func TestProtectionBeforeTheCatalogIsLoaded(t *testing.T) {
 		t.Errorf("exported %v without a catalog", (<-out).Desc())
 	}
 }
+
+// Gathering cannot be canceled, so a client that abandons its scrapes could otherwise pile up any amount of work.
+func TestAbandonedScrapesAreLimited(t *testing.T) {
+	gathering, release := make(chan struct{}), make(chan struct{})
+	defer close(release)
+	h := New("test", slog.New(slog.DiscardHandler)).Handler(func() bool {
+		gathering <- struct{}{}
+		<-release
+		return false
+	})
+	abandoned, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range maxScrapes {
+		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(abandoned, http.MethodGet, "/", nil))
+		<-gathering
+	}
+	res := httptest.NewRecorder()
+	h.ServeHTTP(res, httptest.NewRequest(http.MethodGet, "/", nil))
+	if !strings.Contains(res.Body.String(), "Limit of concurrent requests") {
+		t.Errorf("got the status %d: %s", res.Code, res.Body)
+	}
+}

@@ -24,6 +24,7 @@ type HTTP struct {
 
 	usage
 	counted sync.Map // net.Conn to peer ID
+	turns   sync.Map // peer ID to turns
 }
 
 // origin describes where a request came from. Its pointers may be nil.
@@ -151,7 +152,7 @@ func servePending(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	defer h2conn.AfterResponse(r, o.request.Authenticated)
 	o.request.Charge(RequestBytes(r))
 	var err error
-	if o.endTurn, err = o.pending.pending.requests.await(r.Context(), o.pending.address); err != nil {
+	if o.endTurn, err = o.pending.pending.requests.turnsOf(o.pending.address).await(r.Context()); err != nil {
 		refuse(w, r)
 		return
 	}
@@ -175,6 +176,13 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 		return
 	}
 	defer h2conn.AfterResponse(r, func() { h.bytes.Release(id, size) })
+	queue, _ := h.turns.LoadOrStore(id, make(turns, requestsPerTurn))
+	endTurn, err := queue.(turns).await(r.Context())
+	if err != nil {
+		refuse(w, r)
+		return
+	}
+	defer endTurn()
 	body := &countedBody{ReadCloser: r.Body, cost: h.BodyCost, acquire: func(n int) bool { return h.bytes.Acquire(id, n, h.Bytes) }}
 	defer func() { h.bytes.Release(id, body.end()) }()
 	r = r.WithContext(r.Context()) // a handler must not modify the original

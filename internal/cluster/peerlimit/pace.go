@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// Each address can start requestsPerTurn unauthenticated requests in turnTime. Go's scheduler has no priorities, so
+	// Each caller can have requestsPerTurn turns, which last up to turnTime. Go's scheduler has no priorities, so
 	// thousands of busy handlers would delay the renewal of the server's lease.
 	requestsPerTurn, turnTime = 32, 200 * time.Millisecond
 	// paceQueues is the number of queues. Addresses with the same hash share one, so that none needs to be remembered.
@@ -18,21 +18,27 @@ const (
 // pacer limits the rate of unauthenticated requests from each address. It is safe for concurrent use.
 type pacer struct {
 	seed   maphash.Seed
-	queues [paceQueues]chan struct{}
+	queues [paceQueues]turns
 }
 
 func newPacer() *pacer {
 	p := &pacer{seed: maphash.MakeSeed()}
 	for i := range p.queues {
-		p.queues[i] = make(chan struct{}, requestsPerTurn)
+		p.queues[i] = make(turns, requestsPerTurn)
 	}
 	return p
 }
 
+func (p *pacer) turnsOf(address string) turns {
+	return p.queues[maphash.String(p.seed, address)%paceQueues]
+}
+
+// turns holds one element for each request that has its turn.
+type turns chan struct{}
+
 // await waits for a request's turn, or until ctx is done. The turn ends after turnTime, however long the request takes,
 // or earlier when end is called.
-func (p *pacer) await(ctx context.Context, address string) (end func(), _ error) {
-	queue := p.queues[maphash.String(p.seed, address)%paceQueues]
+func (queue turns) await(ctx context.Context) (end func(), _ error) {
 	select {
 	case queue <- struct{}{}:
 	case <-ctx.Done():

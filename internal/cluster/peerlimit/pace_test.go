@@ -4,12 +4,14 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-func TestOnlyUnauthenticatedRequestsArePaced(t *testing.T) {
+func TestOnlyUnauthenticatedRequestsArePacedByAddress(t *testing.T) {
 	const turns = 5
 	nothing := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 	for name, tt := range map[string]struct {
@@ -31,4 +33,38 @@ func TestOnlyUnauthenticatedRequestsArePaced(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestBusyRequestsOfOneUserArePaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		port := &HTTP{Limits: Limits{Requests: 1000, Bytes: 1 << 20}, Limited: noCertificate}
+		var started atomic.Int32
+		var calls sync.WaitGroup
+		ctx, finish := context.WithCancel(t.Context())
+		busy := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			started.Add(1)
+			<-ctx.Done()
+		})
+		call := func(user string) {
+			calls.Go(func() {
+				port.serveLimited(busy, httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "https://server/", nil), user)
+			})
+		}
+		expect := func(want int32) {
+			t.Helper()
+			if synctest.Wait(); started.Load() != want {
+				t.Errorf("%d requests have started, want %d", started.Load(), want)
+			}
+		}
+		for range 5 * requestsPerTurn {
+			call("hostile")
+		}
+		expect(requestsPerTurn)
+		call("other")
+		expect(requestsPerTurn + 1)
+		time.Sleep(turnTime)
+		expect(2*requestsPerTurn + 1)
+		finish()
+		calls.Wait()
+	})
 }

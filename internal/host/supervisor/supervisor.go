@@ -266,7 +266,7 @@ func (g *supervisor) runDaemon(ctx context.Context) error {
 		}
 		if err != nil {
 			// The daemon can no longer be controlled, so replace it.
-			g.opts.Log.Error("invalid request from daemon; killing it", "err", err)
+			g.opts.Log.Error("daemon sent an invalid request or stopped reading responses; killing it", "err", err)
 			_ = cmd.Process.Kill()
 		}
 	})

@@ -124,14 +124,20 @@ func caWarnings(st *catalog.State, now time.Time) []*argonv1.Hint {
 // maxRenewals limits the unexpired certificates that a client can accumulate by renewing.
 const maxRenewals = 50
 
-// certificateOwner returns the user to whom a new certificate belongs, or nil for a metrics-only
-// certificate. A caller who is not a cluster admin may only renew the certificate of the call.
-func (s Service) certificateOwner(
-	ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration,
-) (*catalogv1.User, error) {
+// checkMayIssue returns an error unless the caller is a cluster admin, or renews the certificate of the call.
+func checkMayIssue(ctx context.Context, st *catalog.State, req *argonv1.IssueClientCertificateRequest, ttl time.Duration) error {
+	switch own := st.Clients.Get(resource.CallerFrom(ctx).Serial); {
+	case own.GetRevoked() != nil:
+		return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", own.GetClient())
+	case !resource.IsClusterAdmin(ctx, st) && !isRenewal(st, own, req, ttl):
+		return resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may create a client certificate")
+	}
+	return nil
+}
+
+// certificateOwner returns the user to whom a new certificate belongs, or nil for a metrics-only certificate.
+func (s Service) certificateOwner(ctx context.Context, req *argonv1.IssueClientCertificateRequest) (*catalogv1.User, error) {
 	switch {
-	case !resource.IsClusterAdmin(ctx, st) && !isRenewal(st, st.Clients.Get(resource.CallerFrom(ctx).Serial), req, ttl):
-		return nil, resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may create a client certificate")
 	case req.GetMetricsOnly() && req.GetUser() != "":
 		return nil, resource.Invalidf("a metrics-only certificate does not belong to a user")
 	case req.GetMetricsOnly():
@@ -142,12 +148,15 @@ func (s Service) certificateOwner(
 
 // recordCertificate stores the record of a new certificate. It conflicts with a revocation of the caller's certificate,
 // so that whoever has stolen a certificate cannot stay ahead by renewing it.
-func (s Service) recordCertificate(ctx context.Context, issued *argonv1.ClientCertificate) error {
+func (s Service) recordCertificate(
+	ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration, issued *argonv1.ClientCertificate,
+) error {
 	return s.Env.Update(ctx, func(st *catalog.State, txn *catalog.Txn) error {
-		if caller := st.Clients.Get(resource.CallerFrom(ctx).Serial); caller.GetRevoked() != nil {
-			return resource.Errorf(resource.ReasonNotAllowed, "the certificate of client %s was revoked", caller.GetClient())
-		} else if caller != nil {
-			txn.Touch(caller)
+		if err := checkMayIssue(ctx, st, req, ttl); err != nil {
+			return err
+		}
+		if own := st.Clients.Get(resource.CallerFrom(ctx).Serial); own != nil {
+			txn.Touch(own)
 		}
 		txn.Create(issued)
 		return nil

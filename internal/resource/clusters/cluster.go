@@ -396,15 +396,18 @@ func (s Service) IssueClientCertificate(
 	if err != nil {
 		return nil, err
 	}
+	if err := checkMayIssue(ctx, st, req, ttl); err != nil {
+		return nil, err
+	}
 	by := s.Env.CallerName(ctx)
-	owner, err := s.certificateOwner(ctx, st, req, ttl)
+	owner, err := s.certificateOwner(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	pem, issued, err := s.Env.Members.SignClient(ctx, req, ttl)
 	if err == nil {
 		issued.IssuedBy, issued.UserId, issued.User = by, owner.GetMeta().GetId(), owner.GetMeta().GetName()
-		err = s.recordCertificate(ctx, issued)
+		err = s.recordCertificate(ctx, req, ttl, issued)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for client %s: %w", req.GetName(), err)
