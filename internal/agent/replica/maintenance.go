@@ -180,25 +180,32 @@ func (rc *Reconciler) recordFlattened(ctx context.Context, v *catalogv1.Volume, 
 	return nil
 }
 
-// runThrottled runs a long disk operation step by step. Only one such operation runs at a time on
-// this server. After each step, runThrottled pauses for as long as the step took. This leaves at
-// least half of the disk's time to guests.
-func (rc *Reconciler) runThrottled(ctx context.Context, step func() (more bool, err error)) error {
+// runThrottled runs a long disk operation step by step. Such operations take turns on this server.
+// After each step, runThrottled pauses for as long as the step took. This leaves at least half of the
+// disk's time to guests.
+func (rc *Reconciler) runThrottled(ctx context.Context, step func() (more bool, err error)) (err error) {
+	for more := true; more && err == nil; {
+		more, err = rc.runTurn(ctx, step)
+	}
+	return err
+}
+
+func (rc *Reconciler) runTurn(ctx context.Context, step func() (more bool, err error)) (more bool, err error) {
 	select {
 	case rc.throttleSem <- struct{}{}:
 		defer func() { <-rc.throttleSem }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return false, ctx.Err()
 	}
-	for {
+	for end := rc.Now().Add(throttleTurn); rc.Now().Before(end); {
 		started := rc.Now()
-		more, err := step()
-		if err != nil || !more {
-			return err
+		if more, err := step(); err != nil || !more {
+			return false, err
 		}
 		pause := min(max(rc.Now().Sub(started), minThrottlePause), maxThrottlePause)
 		if err := backoff.Sleep(ctx, pause); err != nil {
-			return err
+			return false, err
 		}
 	}
+	return true, nil
 }

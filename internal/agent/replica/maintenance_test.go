@@ -1,8 +1,11 @@
 package replica
 
 import (
+	"context"
 	"slices"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -109,4 +112,26 @@ func TestFill(t *testing.T) {
 		}
 		state = next
 	}
+}
+
+// A volume's primary can make its compaction last indefinitely.
+func TestEndlessMaintenanceLetsOthersRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rc := &Reconciler{throttleSem: make(chan struct{}, 1)}
+		rc.Now = time.Now
+		ctx, cancel := context.WithTimeout(t.Context(), 2*throttleTurn)
+		var endless sync.WaitGroup
+		defer endless.Wait()
+		defer cancel()
+		endless.Go(func() {
+			_ = rc.runThrottled(ctx, func() (bool, error) {
+				time.Sleep(time.Second)
+				return true, nil
+			})
+		})
+		synctest.Wait()
+		if err := rc.runThrottled(ctx, func() (bool, error) { return false, nil }); err != nil {
+			t.Error(err)
+		}
+	})
 }

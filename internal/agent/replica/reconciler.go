@@ -52,6 +52,8 @@ const (
 	// operation.
 	minThrottlePause = time.Millisecond
 	maxThrottlePause = time.Second
+	// throttleTurn is how long a flattening or a compaction may keep the others waiting.
+	throttleTurn = time.Minute
 )
 
 // ImageRequester requests images that new replicas are based on.

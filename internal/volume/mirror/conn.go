@@ -49,6 +49,9 @@ type replicaConn struct {
 	writing sync.Mutex // guards out and corked
 	out     *bufio.Writer
 	corked  *cork.Conn
+	// lastPut is the ID of the last message that the put method has finished reading. putEnded signals a change.
+	lastPut  atomic.Uint64
+	putEnded chan struct{}
 
 	mu      sync.Mutex
 	err     error // why the connection ended
@@ -81,7 +84,7 @@ func wrapConn(nc net.Conn, session uint64) *replicaConn {
 	return &replicaConn{
 		session: session, nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10),
 		out: bufio.NewWriterSize(nc, 64<<10), done: make(chan struct{}), written: make(chan struct{}),
-		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{},
+		queue: make(chan *Message, localQueue), pending: map[uint64]*Message{}, putEnded: make(chan struct{}, 1),
 	}
 }
 
@@ -315,7 +318,34 @@ func (l *replicaConn) put(h wire.Header, m *Message) {
 	}
 	if err != nil {
 		l.fail(err)
+		return
 	}
+	l.lastPut.Store(h.ID)
+	select {
+	case l.putEnded <- struct{}{}:
+	default:
+	}
+}
+
+// awaitPut waits until a message has been written. A response can overtake the end of the put method by a moment, but a
+// hostile replica can respond as soon as it has seen the header. If the message were completed then, its buffer could be
+// filled with another volume's data while it is still being sent (invariant A3).
+func (l *replicaConn) awaitPut(id uint64) error {
+	if l.lastPut.Load() >= id {
+		return nil
+	}
+	timeout := time.NewTimer(responseTimeout)
+	defer timeout.Stop()
+	for l.lastPut.Load() < id {
+		select {
+		case <-l.putEnded:
+		case <-l.done:
+			return net.ErrClosed
+		case <-timeout.C:
+			return fmt.Errorf("replica sent a response before it had read the request: %w", wire.ErrFrame)
+		}
+	}
+	return nil
 }
 
 func (l *replicaConn) flush() {
@@ -351,6 +381,9 @@ func (l *replicaConn) readOne(buf []byte) error {
 	}
 	h, err := wire.ReadHeader(l.in, buf)
 	if err != nil {
+		return err
+	}
+	if err := l.awaitPut(h.ID); err != nil {
 		return err
 	}
 	l.mu.Lock()

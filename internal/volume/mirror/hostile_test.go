@@ -1,9 +1,13 @@
 package mirror
 
 import (
+	"bytes"
+	"io"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -26,6 +30,37 @@ func TestDamagedListIsNotSalvaged(t *testing.T) {
 	if e, ok := sent(c.Reply(0, 1, 1, listed.ID, wire.Info{}, volume.ErrDamaged), wire.Salvage); ok {
 		t.Errorf("the primary salvages %d bytes", e.Len)
 	}
+}
+
+// The caller reuses a message's buffer once the message is done, possibly for another volume.
+func TestEarlyResponseDoesNotReleaseTheBuffer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		l := wrapConn(ours, 1)
+		l.start()
+		defer l.close(false)
+		data, done := make([]byte, 1<<20), make(chan error, 1)
+		l.Send(&Message{
+			Message: wire.Message{Verb: wire.Write, Len: int64(len(data)), Data: data},
+			Done: func(_ wire.Info, err error) {
+				copy(data, bytes.Repeat([]byte("secret"), len(data)))
+				done <- err
+			},
+		}, false)
+		head := make([]byte, wire.HeaderSize)
+		h, err := wire.ReadHeader(theirs, head)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wire.Header{Verb: h.Verb, ID: h.ID}.Put(head)
+		if _, err := theirs.Write(head); err != nil {
+			t.Fatal(err)
+		}
+		err = <-done
+		if rest, _ := io.ReadAll(theirs); err == nil || bytes.Contains(rest, []byte("secret")) {
+			t.Errorf("the write ended with %v, and the replica then read %d bytes", err, len(rest))
+		}
+	})
 }
 
 // FuzzHostileReplica checks that a replica on a confined server cannot crash the primary (invariant A3).

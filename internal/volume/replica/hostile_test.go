@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -91,6 +92,22 @@ func TestOversizedRangeEndsTheConnection(t *testing.T) {
 		if reply, err := wire.ReadHeader(h.nc, make([]byte, wire.HeaderSize)); !errors.Is(err, io.EOF) {
 			t.Errorf("got %+v, %v; want the end of the connection", reply, err)
 		}
+	}
+}
+
+// A request cannot be canceled, so the budget must also limit those that need much time but little memory.
+func TestLongRangesWaitForTheBudget(t *testing.T) {
+	for _, verb := range []wire.Verb{wire.Changed, wire.Zero, wire.Trim} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := semaphore.NewWeighted(volume.MaxRequest)
+			h := newDisk(t).connect(memory)
+			memory.TryAcquire(1)
+			h.send(wire.Header{Verb: verb, Len: 1 << 40})
+			_ = h.nc.SetReadDeadline(time.Now().Add(time.Second))
+			if _, err := wire.ReadHeader(h.nc, make([]byte, wire.HeaderSize)); err == nil {
+				t.Errorf("a request of type %d was served beyond the budget", verb)
+			}
+		})
 	}
 }
 

@@ -1,17 +1,29 @@
 package replica
 
-import "github.com/argon-cluster/argon/internal/volume/wire"
+import (
+	"github.com/argon-cluster/argon/internal/volume"
+	"github.com/argon-cluster/argon/internal/volume/wire"
+)
 
 // largePayload is the size of the larger pooled buffers, in bytes.
 const largePayload = 1 << 20
 
-// bufferBytes returns the size of the buffer that a request needs. A request that reads its whole range counts with that
-// range, which also bounds the work that a peer can leave behind when it disconnects.
+// bufferBytes returns how many bytes a request makes the replica read or hold.
 func bufferBytes(h wire.Header) int64 {
-	if h.Verb == wire.Revert || h.Verb == wire.Sums {
+	if h.Verb == wire.Revert || h.Verb == wire.Sums { // They read their whole range to verify it.
 		return h.Len
 	}
 	return max(int64(h.Payload), h.ResponseBytes())
+}
+
+// cost returns the part of a peer's budget that a request takes. A long range counts even if it needs no buffer. That
+// limits the slow requests that run at once, and that a peer can leave behind when it disconnects.
+func cost(h wire.Header) int64 {
+	need := max(bufferBytes(h), min(h.Len, volume.MaxRequest))
+	if need <= maxInlineBytes { // Pooled buffers count with their full size.
+		return maxInlineBytes
+	}
+	return max(need, largePayload)
 }
 
 // reserve waits until the peer's memory budget can cover a request. Reading from the connection
@@ -20,10 +32,7 @@ func (c *serverConn) reserve(j *job) error {
 	if c.memory == nil || j.head.Verb == wire.Ping {
 		return nil
 	}
-	n := int64(maxInlineBytes) // Pooled buffers count with their full size.
-	if need := bufferBytes(j.head); need > maxInlineBytes {
-		n = max(need, largePayload)
-	}
+	n := cost(j.head)
 	if !c.memory.TryAcquire(n) {
 		c.flush()
 		if err := c.awaitMemory(n); err != nil {
