@@ -149,7 +149,7 @@ type MachineServiceClient interface {
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
 	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
-	// The first message names the machine. Browsers use the WebSocket at /vnc?machine=NAME.
+	// The first message names the machine.
 	Display(context.Context) (*connect.BidiStreamForClientSimple[v1.DisplayRequest, v1.DisplayResponse], error)
 	// Streams a screenshot as a PNG in chunks.
 	Screenshot(context.Context, *v1.ScreenshotRequest) (*connect.ServerStreamForClient[v1.ScreenshotResponse], error)
@@ -597,7 +597,7 @@ type MachineServiceHandler interface {
 	// Returns the last console output of a machine that is not running, at most 64 KiB.
 	ReadConsoleLog(context.Context, *v1.ReadConsoleLogRequest) (*v1.ReadConsoleLogResponse, error)
 	// Connects to the screen, keyboard and pointer over VNC (RFC 6143). It can be called on any server.
-	// The first message names the machine. Browsers use the WebSocket at /vnc?machine=NAME.
+	// The first message names the machine.
 	Display(context.Context, *connect.BidiStream[v1.DisplayRequest, v1.DisplayResponse]) error
 	// Streams a screenshot as a PNG in chunks.
 	Screenshot(context.Context, *v1.ScreenshotRequest, *connect.ServerStream[v1.ScreenshotResponse]) error
