@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
@@ -36,6 +37,26 @@ func TestSlowProjectTakesTurnsWithItself(t *testing.T) {
 		}
 		if slices.Sort(created); !slices.Equal(created, []string{"g", "g", "g", turn}) {
 			t.Errorf("the turn of %s: created instances of %v", turn, created)
+		}
+	}
+}
+
+// The removal of an instance rewrites the firewall rules that name it.
+func TestSlowRemovalsAreDeferred(t *testing.T) {
+	f := newFixture("a")
+	for _, id := range []string{"m1", "m2"} {
+		f.machine(id, "", argonv1.DesiredState_DESIRED_STATE_REMOVED, argonv1.MachineState_MACHINE_STATE_STOPPED)
+	}
+	f.Relink()
+	p, clock := NewPlanner(), noon
+	p.budget.clock = func() time.Time {
+		clock = clock.Add(projectTimeLimit)
+		return clock
+	}
+	for _, id := range []string{"m1", "m2"} {
+		plan := p.Plan(f.State, catalog.Changes{}, noon, f.watched(noon))
+		if len(plan) != 1 || plan[0].subject.ID != id {
+			t.Errorf("got %v, want only the removal of %s", plan, id)
 		}
 	}
 }

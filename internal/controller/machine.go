@@ -47,7 +47,7 @@ func (p *Planner) machine(m *catalogv1.Machine) {
 	}
 	switch step {
 	case workload.Remove:
-		p.removeMachine(m)
+		p.withinBudget(m, func() { p.removeMachine(m) })
 	case workload.Release:
 		p.unplace(m)
 	case workload.Schedule:

@@ -43,7 +43,7 @@ type Planner struct {
 	scrubbing bool
 	// batch is the work on the instances of the current app.
 	batch  batch
-	budget appBudget
+	budget budget
 
 	// guard isolates the records from each other. It may be nil.
 	guard *quarantine.Guard
@@ -106,9 +106,10 @@ func (p *Planner) plan(st *catalog.State, changes catalog.Changes, now time.Time
 		p.ledger.Follow(p.st, maps.Keys(placement.Touched(p.queue.last, st, changes)))
 	}
 	p.queue.advance(st, now, seen)
+	p.budget.beginPass()
 	p.scrubbing = p.anyScrubReady(st)
 	each(p, todo, catalog.KindServer, &st.Servers, p.server)
-	each(p, todo, catalog.KindApp, &st.Apps, p.appWithinBudget)
+	each(p, todo, catalog.KindApp, &st.Apps, func(app *catalogv1.App) { p.withinBudget(app, func() { p.app(app) }) })
 	each(p, todo, catalog.KindMachine, &st.Machines, p.machine)
 	each(p, todo, catalog.KindCheckpoint, &st.Checkpoints, p.checkpoint)
 	each(p, todo, catalog.KindMachine, &p.st.Machines, p.schedule)
@@ -153,7 +154,7 @@ func each[T any](p *Planner, todo todo, kind string, records *catalog.Records[T]
 	case catalog.KindMachine:
 		p.byPriority(ids)
 	case catalog.KindApp:
-		p.budget.beginPass(ids)
+		p.budget.byWaitingTime(ids)
 	}
 	for _, id := range ids {
 		if records.Has(id) {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -85,13 +84,8 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		}
 	}
 	if !admin {
-		if n := tenancy.PublishedPorts(next); n > tenancy.MaxPublishedPorts && n > tenancy.PublishedPorts(st) {
-			return Errorf(ReasonTooMany, "project %s: only a cluster admin may publish more than %d ports",
-				project.GetMeta().GetName(), tenancy.MaxPublishedPorts)
-		}
-		if size := tenancy.DefinitionBytes(next); size > tenancy.MaxDefinitionBytes && size > tenancy.DefinitionBytes(st) {
-			return Errorf(ReasonTooMany, "project %s: the definitions of its objects would take %s (limit %s)",
-				project.GetMeta().GetName(), humanize.IBytes(size), humanize.IBytes(tenancy.MaxDefinitionBytes))
+		if err := tenancy.CheckLimits(st, next); err != nil {
+			return Errorf(ReasonTooMany, "project %s: %w", project.GetMeta().GetName(), err)
 		}
 	}
 	if quota := project.GetSpec().GetQuota(); quota != nil {

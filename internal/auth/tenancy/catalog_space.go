@@ -14,8 +14,6 @@ import (
 // This file limits the catalog space of callers who are not cluster admins.
 
 const (
-	// MaxDefinitionBytes limits DefinitionBytes, so that one project cannot fill the catalog.
-	MaxDefinitionBytes = 64 << 20
 	// recordOverhead is the estimated size of a record's metadata, assignment and status.
 	recordOverhead = 1 << 10
 	// maxRecordBytes leaves space for several records in one etcd request of 1.5 MiB.
@@ -52,7 +50,7 @@ func DefinitionBytes(st *catalog.State) uint64 {
 		sumRecords(&st.Networks, func(n *catalogv1.Network) int { return recordBytes(n, n.GetSpec()) }) +
 		sumRecords(&st.FloatingIPs, func(a *catalogv1.FloatingIP) int { return recordBytes(a, a.GetSpec()) }) +
 		sumRecords(&st.Routes, func(r *catalogv1.Route) int { return recordBytes(r, r.GetSpec()) }) +
-		sumRecords(&st.Firewall, func(r *catalogv1.FirewallRule) int { return recordBytes(r, r.GetSpec()) })
+		ruleBytes(st)
 }
 
 func sumRecords[R any](records *catalog.Records[R], size func(R) int) (total uint64) {

@@ -71,14 +71,14 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 // takes sockets and memory on every server.
 const MaxPublishedPorts = 1024
 
-// PublishedPorts counts the published ports of the selected project's machines and apps.
-func PublishedPorts(st *catalog.State) (n int) {
+// publishedPorts counts the published ports of the selected project's machines and apps.
+func publishedPorts(st *catalog.State) (n uint64) {
 	for app := range st.Apps.InProject() {
-		n += len(app.GetSpec().GetTemplate().GetPorts())
+		n += uint64(len(app.GetSpec().GetTemplate().GetPorts()))
 	}
 	for m := range st.MachinesPublished() {
 		if st.Owns(m) && m.GetInstanceOf() == nil {
-			n += len(m.GetSpec().GetPorts())
+			n += uint64(len(m.GetSpec().GetPorts()))
 		}
 	}
 	return n

@@ -10,7 +10,6 @@ import (
 	"math"
 	"math/bits"
 	"slices"
-	"strconv"
 
 	"github.com/dustin/go-humanize"
 
@@ -329,17 +328,16 @@ func bridgedNICs(st *catalog.State, s *argonv1.MachineSpec) (n uint64) {
 // limit. A project that is over its quota can therefore still shrink. It also reports whether any
 // limited amount increases.
 func CheckQuota(q *argonv1.Quota, before, after Usage) (grows bool, err error) {
-	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
 	for _, r := range []struct {
 		name          string
 		limit         *uint64
 		before, after uint64
 		format        func(uint64) string
 	}{
-		{"vCPU", q.Cpus, before.CPUs, after.CPUs, count},
+		{"vCPU", q.Cpus, before.CPUs, after.CPUs, formatCount},
 		{"memory", q.MemoryBytes, before.MemoryBytes, after.MemoryBytes, humanize.IBytes},
 		{"storage", q.StorageBytes, before.StorageBytes, after.StorageBytes, humanize.IBytes},
-		{"IP", q.Ips, before.IPs, after.IPs, count},
+		{"IP", q.Ips, before.IPs, after.IPs, formatCount},
 	} {
 		if r.limit == nil || r.after <= r.before {
 			continue

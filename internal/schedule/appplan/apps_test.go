@@ -241,3 +241,24 @@ func TestIsSurplus(t *testing.T) {
 		}
 	}
 }
+
+func TestInstanceNumber(t *testing.T) {
+	for _, tt := range []struct {
+		mount, volume string
+		want          uint32
+	}{
+		{"data", "data", 1},
+		{"data", "data1", 0},
+		{"d-{instance}", "d-12", 12},
+		{"d-{instance}", "d-", 0},
+		{"d-{instance}", "d-0", 0},
+		{"d-{instance}", "d-01", 0},
+		{"{instance}0", "120", 12},
+		{"{instance}{instance}x", "1212x", 12},
+		{"{instance}{instance}x", "121x", 0},
+	} {
+		if n, ok := instanceNumber(&argonv1.AppVolume{Name: tt.mount}, tt.volume); ok != (tt.want > 0) || ok && n != tt.want {
+			t.Errorf("mount %s, volume %s: got %d, %v", tt.mount, tt.volume, n, ok)
+		}
+	}
+}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"google.golang.org/protobuf/proto"
 
@@ -193,15 +192,15 @@ func instanceNumber(mount *argonv1.AppVolume, volume string) (number uint32, ok 
 	if !perInstance {
 		return 1, volume == prefix
 	}
+	// Every placeholder stands for the same digits, so the length of the name shows how many there are.
+	digits := len(InstancePlaceholder) + (len(volume)-len(mount.GetName()))/strings.Count(mount.GetName(), InstancePlaceholder)
 	rest, ok := strings.CutPrefix(volume, prefix)
-	for digits := 1; ok && digits <= len(rest) && unicode.IsDigit(rune(rest[digits-1])); digits++ {
-		n, err := strconv.ParseUint(rest[:digits], 10, 16)
-		if err != nil || n == 0 {
-			break
-		}
-		if VolumeName(mount, uint32(n)) == volume {
-			return uint32(n), true
-		}
+	if !ok || digits < 1 || digits > len(rest) {
+		return 0, false
 	}
-	return 0, false
+	n, err := strconv.ParseUint(rest[:digits], 10, 16)
+	if err != nil || n == 0 || VolumeName(mount, uint32(n)) != volume {
+		return 0, false
+	}
+	return uint32(n), true
 }

@@ -27,11 +27,13 @@ type claim struct {
 }
 
 func (o volumeOwners) volumesOf(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Volume) {
+	seen := map[*catalogv1.Volume]bool{}
 	for _, mount := range app.GetSpec().GetVolumes() {
 		for _, v := range mountedVolumes(st, app, mount) {
-			if !slices.Contains(list, v) && o.owns(st, app, v) {
+			if !seen[v] && o.owns(st, app, v) {
 				list = append(list, v)
 			}
+			seen[v] = true
 		}
 	}
 	return list
