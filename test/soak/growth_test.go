@@ -34,8 +34,8 @@ var (
 //
 // With go test -artifacts, it keeps the profiles of each round, for go tool pprof -base.
 func TestSoakGrowth(t *testing.T) {
-	if *minutes < 60 {
-		t.Skip("needs -minutes 60 or more, because a new cluster grows until its logs are full")
+	if *minutes < 120 {
+		t.Skip("needs -minutes 120 or more, because a new cluster grows until its logs are full")
 	}
 	w, during := newSoakEnv(t)
 	samples := map[string][]float64{}
@@ -66,10 +66,11 @@ func TestSoakGrowth(t *testing.T) {
 	}
 }
 
-// saveProfiles also makes each daemon collect garbage, so that its metrics show only the live heap.
+// saveProfiles also makes each daemon collect garbage, so that its metrics show only the live heap. That takes two
+// collections, because a sync.Pool keeps its contents through the first.
 func (w *soakEnv) saveProfiles(round uint64) {
 	for _, s := range w.Servers() {
-		for _, name := range []string{"goroutine", "heap"} {
+		for _, name := range []string{"goroutine", "heap", "heap"} {
 			path := filepath.Join(w.T.ArtifactDir(), fmt.Sprintf("%s-%s-%d.pprof", s.Name, name, round))
 			if err := os.WriteFile(path, w.Profile(s, name), 0o600); err != nil {
 				w.T.Error(err)

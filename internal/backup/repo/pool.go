@@ -3,8 +3,6 @@ package repo
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,8 +19,10 @@ const (
 // and a nil Pool shares nothing. It is safe for concurrent use.
 type Pool struct {
 	mu      sync.Mutex
-	entries map[string]*pooled
+	entries map[poolKey]*pooled
 }
+
+type poolKey struct{ name, version string }
 
 type pooled struct {
 	repo   *Repository
@@ -30,15 +30,18 @@ type pooled struct {
 	expiry *time.Timer
 }
 
-// Acquire returns the repository with the given key, and calls open if there is none. The key must
-// change with the repository's configuration. Unless there is an error, the caller must call release.
-func (p *Pool) Acquire(key string, open func() (*Repository, error)) (r *Repository, release func(), err error) {
+// Acquire returns the repository with the given name and version, and calls open if there is none. The version must
+// change with the repository's configuration. Opening one version closes the unused others. Unless there is an error,
+// the caller must call release.
+func (p *Pool) Acquire(name, version string, open func() (*Repository, error)) (r *Repository, release func(), err error) {
 	if p == nil {
 		r, err = open()
 		return r, func() { _ = r.Close() }, err
 	}
+	key := poolKey{name, version}
 	e := p.use(key, nil)
 	if e == nil {
+		p.closeIdle(func(other poolKey) bool { return other.name == name && other != key })
 		if r, err = open(); err != nil {
 			return nil, nil, err
 		}
@@ -55,14 +58,15 @@ func (p *Pool) Acquire(key string, open func() (*Repository, error)) (r *Reposit
 }
 
 // use adds a user to an entry. If there is no entry, use creates one for r, unless r is nil.
-func (p *Pool) use(key string, r *Repository) *pooled {
+func (p *Pool) use(key poolKey, r *Repository) *pooled {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.entries == nil {
-		p.entries = map[string]*pooled{}
+		p.entries = map[poolKey]*pooled{}
 	}
 	if p.entries[key] == nil && r != nil {
-		p.entries[key] = &pooled{repo: r, expiry: time.AfterFunc(poolIdleTime, func() { p.closeIdle(key) })}
+		expire := func() { p.closeIdle(func(other poolKey) bool { return other == key }) }
+		p.entries[key] = &pooled{repo: r, expiry: time.AfterFunc(poolIdleTime, expire)}
 	}
 	e := p.entries[key]
 	if e != nil {
@@ -71,29 +75,25 @@ func (p *Pool) use(key string, r *Repository) *pooled {
 	return e
 }
 
-func (p *Pool) closeIdle(key string) {
+// closeIdle closes the selected repositories that are not in use.
+func (p *Pool) closeIdle(selected func(poolKey) bool) {
+	var idle []*pooled
 	p.mu.Lock()
-	e := p.entries[key]
-	idle := e != nil && e.users == 0
-	if idle {
-		delete(p.entries, key)
+	for key, e := range p.entries {
+		if e.users == 0 && selected(key) {
+			idle = append(idle, e)
+			delete(p.entries, key)
+		}
 	}
 	p.mu.Unlock()
-	if idle {
+	for _, e := range idle {
 		e.expiry.Stop()
 		_ = e.repo.Close()
 	}
 }
 
 // Close closes the repositories that are not in use.
-func (p *Pool) Close() {
-	p.mu.Lock()
-	keys := slices.Collect(maps.Keys(p.entries))
-	p.mu.Unlock()
-	for _, key := range keys {
-		p.closeIdle(key)
-	}
-}
+func (p *Pool) Close() { p.closeIdle(func(poolKey) bool { return true }) }
 
 // SharedBlob is like OpenBlob, but keeps the index cached for callers that read one chunk at a time.
 func (r *Repository) SharedBlob(ctx context.Context, ref *argonv1.BackupBlob) (*Blob, error) {

@@ -87,7 +87,7 @@ func (a access) open(ctx context.Context, spec *argonv1.BackupTargetSpec, mayCre
 // error, the caller must call release.
 func Open(ctx context.Context, env *resource.Env, t *catalogv1.BackupTarget) (r *repo.Repository, release func(), err error) {
 	version := fmt.Sprint(t.GetMeta().GetId(), "@", t.GetMeta().GetLastChange().GetFromRevision())
-	return env.Repositories.Acquire(version, func() (*repo.Repository, error) {
+	return env.Repositories.Acquire(t.GetMeta().GetName(), version, func() (*repo.Repository, error) {
 		a, err := accessOf(ctx, env, env.View.State(), t)
 		if err != nil {
 			return nil, err
