@@ -245,7 +245,8 @@ func (s *Store) receive(ctx context.Context, f *os.File, size int64, from Parts,
 		if off < 0 || off > size || int64(len(data)) > size-off {
 			return errors.New("received data beyond the end of the image")
 		}
-		if err := checkSpace(len(data)); err != nil {
+		// A part can allocate an additional block at each end.
+		if err := checkSpace(len(data) + 2*os.Getpagesize()); err != nil {
 			return err
 		}
 		if _, err := f.WriteAt(data, off); err != nil {

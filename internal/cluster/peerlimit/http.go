@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/argon-cluster/argon/internal/host/h2conn"
+	"github.com/argon-cluster/argon/internal/host/pace"
 )
 
 // HTTP enforces limits on each server and each user that calls an HTTPS server. Its exported fields are
@@ -24,7 +25,7 @@ type HTTP struct {
 
 	usage
 	counted sync.Map // net.Conn to peer ID
-	turns   sync.Map // peer ID to turns
+	turns   sync.Map // peer ID to *pace.Turns
 }
 
 // origin describes where a request came from. Its pointers may be nil.
@@ -152,7 +153,7 @@ func servePending(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	defer h2conn.AfterResponse(r, o.request.Authenticated)
 	o.request.Charge(RequestBytes(r))
 	var err error
-	if o.endTurn, err = o.pending.pending.requests.turnsOf(o.pending.address).await(r.Context()); err != nil {
+	if o.endTurn, err = o.pending.pending.requests.turnsOf(o.pending.address).Await(r.Context()); err != nil {
 		refuse(w, r)
 		return
 	}
@@ -176,8 +177,8 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 		return
 	}
 	defer h2conn.AfterResponse(r, func() { h.bytes.Release(id, size) })
-	queue, _ := h.turns.LoadOrStore(id, make(turns, requestsPerTurn))
-	endTurn, err := queue.(turns).await(r.Context())
+	queue, _ := h.turns.LoadOrStore(id, pace.NewTurns(turnTime))
+	endTurn, err := queue.(*pace.Turns).Await(r.Context())
 	if err != nil {
 		refuse(w, r)
 		return

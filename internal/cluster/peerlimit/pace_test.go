@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/pace"
 )
 
 func TestOnlyUnauthenticatedRequestsArePacedByAddress(t *testing.T) {
@@ -25,7 +27,7 @@ func TestOnlyUnauthenticatedRequestsArePacedByAddress(t *testing.T) {
 			port := &HTTP{Limits: Limits{Requests: 1, Bytes: 1 << 20}, Limited: noCertificate}
 			conn := NewPending(8).Track(&fakeConn{address: "192.0.2.1"})
 			ctx, began := context.WithValue(t.Context(), originKey{}, origin{port: port, pending: conn}), time.Now()
-			for range turns * requestsPerTurn {
+			for range turns * pace.Concurrency {
 				port.serve(tt.handler, httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, "https://server/", nil))
 			}
 			if took := time.Since(began); took != tt.want {
@@ -56,14 +58,14 @@ func TestBusyRequestsOfOneUserArePaced(t *testing.T) {
 				t.Errorf("%d requests have started, want %d", started.Load(), want)
 			}
 		}
-		for range 5 * requestsPerTurn {
+		for range 5 * pace.Concurrency {
 			call("hostile")
 		}
-		expect(requestsPerTurn)
+		expect(pace.Concurrency)
 		call("other")
-		expect(requestsPerTurn + 1)
+		expect(pace.Concurrency + 1)
 		time.Sleep(turnTime)
-		expect(2*requestsPerTurn + 1)
+		expect(2*pace.Concurrency + 1)
 		finish()
 		calls.Wait()
 	})

@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume/replica"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
@@ -31,7 +32,22 @@ const (
 	// confinedMemory is the limit, in bytes, on the request buffers that one confined server (see
 	// Peer.MayInspect) may use across all replicas on this server.
 	confinedMemory = 512 << 20
+	// turnTime is the longest turn of a request. It is short, so that the requests for a hung disk hardly delay others.
+	turnTime = 20 * time.Millisecond
 )
+
+// budget holds the limits that all connections from one server share.
+type budget struct {
+	memory *semaphore.Weighted
+	// Promises have their own turns, so that they never wait behind I/O.
+	requests, promises *pace.Turns
+}
+
+func (s *Store) budgetOf(serverID string) budget {
+	b, _ := s.budgets.LoadOrStore(serverID,
+		budget{semaphore.NewWeighted(confinedMemory), pace.NewTurns(turnTime), pace.NewTurns(turnTime)})
+	return b.(budget)
+}
 
 // Peer is the authenticated server at the other end of a replica connection.
 type Peer struct {
@@ -59,8 +75,8 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 		access.ServerID = peer.ServerID
 		if !peer.MayInspect {
 			access.Check = func(h wire.Header) error { return s.checkRequest(ctx, g.VolumeID, h) }
-			budget, _ := s.budgets.LoadOrStore(peer.ServerID, semaphore.NewWeighted(confinedMemory))
-			access.Memory = budget.(*semaphore.Weighted)
+			b := s.budgetOf(peer.ServerID)
+			access.Memory, access.Turns = b.memory, b.requests
 		}
 		if access.ReadWrite {
 			watching.Go(func() {
@@ -80,7 +96,8 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 // quorum and treat that server's workloads as fenced. They may stop a workload or move its floating
 // IP, neither of which seals a replica.
 func (s *Store) ServePromises(ctx context.Context, nc net.Conn, serverID string) error {
-	return replica.ServePromises(ctx, nc, s.Replicas, serverID, func() bool { return s.View.ServerAlive(serverID) })
+	alive := func() bool { return s.View.ServerAlive(serverID) }
+	return replica.ServePromises(ctx, nc, s.Replicas, serverID, s.budgetOf(serverID).promises, alive)
 }
 
 // accessTo returns what a peer that claims an epoch may do with the volume's replicas.

@@ -14,6 +14,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/mirror"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -272,4 +273,30 @@ func TestConfinedPrimaryCannotTakeUnrequestedSnapshots(t *testing.T) {
 			t.Errorf("snapshot %d: got %v", id, err)
 		}
 	}
+}
+
+// Connections that wait for the rest of a request stand for busy ones here.
+func TestRequestsOfAConfinedPrimaryTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGuardedReplica(t, attachedTo("a", 5), attachedTo("a", 5))
+		var session uint64
+		connect := func() net.Conn {
+			nc := g.connect(mirror.Peer{ServerID: "a"})
+			var err error
+			if session, err = hello(nc, 5, session); err != nil {
+				t.Fatal(err)
+			}
+			return nc
+		}
+		head := make([]byte, wire.HeaderSize)
+		wire.Header{Verb: wire.Write, Len: 512, Payload: 512}.Put(head)
+		for range pace.Concurrency {
+			_, _ = connect().Write(head)
+		}
+		synctest.Wait()
+		began := time.Now()
+		if _, err := request(connect(), wire.Header{Verb: wire.Ping}, nil); err != nil || time.Since(began) == 0 {
+			t.Errorf("a ping waited for %v: %v", time.Since(began), err)
+		}
+	})
 }

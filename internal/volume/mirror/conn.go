@@ -105,8 +105,8 @@ func (l *replicaConn) hello(g wire.Greeting) (wire.Info, error) {
 	if err != nil {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
 	}
-	answer := make([]byte, h.Payload)
-	if _, err := io.ReadFull(l.in, answer); err != nil {
+	answer, err := l.readShortPayload(h)
+	if err != nil {
 		return wire.Info{}, fmt.Errorf("seal replica %d: %w", g.ReplicaID, err)
 	}
 	if h.Verb != wire.Hello {
@@ -416,8 +416,8 @@ func (l *replicaConn) payload(h wire.Header, m *Message) (info wire.Info, status
 		_, err = io.ReadFull(l.in, m.Data)
 		return info, nil, err
 	}
-	b := make([]byte, h.Payload)
-	if _, err = io.ReadFull(l.in, b); err != nil {
+	b, err := l.readShortPayload(h)
+	if err != nil {
 		return info, nil, err
 	}
 	if h.Status != wire.OK {
@@ -427,4 +427,16 @@ func (l *replicaConn) payload(h wire.Header, m *Message) (info wire.Info, status
 		info, err = wire.ParseInfo(b)
 	}
 	return info, nil, err
+}
+
+// maxShortPayload limits a response that has no volume data, in bytes. It is far above the size of an error's text.
+const maxShortPayload = 64 << 10
+
+func (l *replicaConn) readShortPayload(h wire.Header) ([]byte, error) {
+	if h.Payload > maxShortPayload {
+		return nil, fmt.Errorf("replica sent a status of %d bytes: %w", h.Payload, wire.ErrFrame)
+	}
+	b := make([]byte, h.Payload)
+	_, err := io.ReadFull(l.in, b)
+	return b, err
 }

@@ -1,7 +1,9 @@
 package mirror
 
 import (
+	"bufio"
 	"bytes"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -63,6 +65,14 @@ func TestEarlyResponseDoesNotReleaseTheBuffer(t *testing.T) {
 	})
 }
 
+func TestLargeResponseWithoutDataIsRefused(t *testing.T) {
+	l := &replicaConn{in: bufio.NewReader(bytes.NewReader(nil))}
+	_, _, err := l.payload(wire.Header{Verb: wire.Read, Payload: volume.MaxRequest}, ping())
+	if !errors.Is(err, wire.ErrFrame) {
+		t.Errorf("got %v, want %v", err, wire.ErrFrame)
+	}
+}
+
 // FuzzHostileReplica checks that a replica on a confined server cannot crash the primary (invariant A3).
 func FuzzHostileReplica(f *testing.F) {
 	for seed := range uint64(300) {
@@ -87,7 +97,7 @@ type hostileWorld struct {
 	now      time.Duration
 	effects  []Effect
 	sessions uint64
-	// The hostile replica lies in one of honesty answers, and delays its answers to slowVerb.
+	// The hostile replica lies with a probability of 1/honesty, and delays its answers to slowVerb.
 	honesty  int
 	slowVerb wire.Verb
 }

@@ -37,7 +37,7 @@ type Store struct {
 
 	remotes   sync.Map // *Remote by server ID
 	promisers sync.Map // *promiseClient by server ID
-	budgets   sync.Map // *semaphore.Weighted by the ID of a confined server
+	budgets   sync.Map // budget by server ID
 }
 
 var (

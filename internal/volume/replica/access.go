@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -27,6 +28,8 @@ type Access struct {
 	// connections of a peer share this semaphore, whose capacity is at least volume.MaxRequest. Nil
 	// means no limit.
 	Memory *semaphore.Weighted
+	// Turns paces the peer's requests. All connections of a peer share it. It must be nil if Memory is.
+	Turns *pace.Turns
 }
 
 // Authorizer returns the access of a connection's peer, given its greeting. It is called once,

@@ -26,26 +26,37 @@ func cost(h wire.Header) int64 {
 	return max(need, largePayload)
 }
 
-// reserve waits until the peer's memory budget can cover a request. Reading from the connection
-// pauses during the wait.
-func (c *serverConn) reserve(j *job) error {
-	if c.memory == nil || j.head.Verb == wire.Ping {
+// reserve waits until the peer's memory budget can cover a request, and then for the request's turn. Reading from the
+// connection pauses during the wait.
+func (c *serverConn) reserve(j *job) (err error) {
+	if c.memory == nil {
 		return nil
 	}
-	n := cost(j.head)
-	if !c.memory.TryAcquire(n) {
-		c.flush()
-		if err := c.awaitMemory(n); err != nil {
-			return err
+	if n := cost(j.head); j.head.Verb != wire.Ping {
+		if !c.memory.TryAcquire(n) {
+			c.flush()
+			if err := c.awaitMemory(n); err != nil {
+				return err
+			}
 		}
+		j.reserved = n
 	}
-	j.reserved = n
-	return nil
+	if c.turns.AllTaken() {
+		c.flush()
+	}
+	if j.endTurn, err = c.awaitTurn(); err != nil {
+		c.unreserve(j)
+	}
+	return err
 }
 
 func (c *serverConn) unreserve(j *job) {
 	if j.reserved > 0 {
 		c.memory.Release(j.reserved)
 		j.reserved = 0
+	}
+	if j.endTurn != nil {
+		j.endTurn()
+		j.endTurn = nil
 	}
 }

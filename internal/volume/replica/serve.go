@@ -15,6 +15,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/cork"
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/readowner"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -67,6 +68,7 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 		return err
 	}
 	c.awaitMemory = func(n int64) error { return c.memory.Acquire(ctx, n) }
+	c.awaitTurn = func() (func(), error) { return c.turns.Await(ctx) }
 	c.readOwner = readowner.New(c.revokeReadOwnership)
 	defer c.readOwner.Stop()
 	c.depth, c.started = volume.QueueDepth(), 1
@@ -90,10 +92,12 @@ type serverConn struct {
 	session     *Session
 	slots       chan struct{} // one per unanswered request
 	readOwner   *readowner.Watchdog
-	found       func(*Replica)          // called with the replica that the primary requested
-	checkAccess func(wire.Header) error // see Access.Check
-	memory      *semaphore.Weighted     // see Access
-	awaitMemory func(n int64) error     // acquires n bytes from memory; fails when the connection's context is done
+	found       func(*Replica)               // called with the replica that the primary requested
+	checkAccess func(wire.Header) error      // see Access.Check
+	memory      *semaphore.Weighted          // see Access
+	awaitMemory func(n int64) error          // acquires n bytes from memory; fails when the connection's context is done
+	turns       *pace.Turns                  // see Access
+	awaitTurn   func() (end func(), _ error) // like awaitMemory, for turns
 
 	reading sync.Mutex // held by the read owner; guards in and err
 	in      *bufio.Reader
@@ -130,6 +134,8 @@ type job struct {
 	done bool
 	// reserved is the number of bytes that this request has reserved from the peer's memory budget.
 	reserved int64
+	// endTurn is set while the request has a turn.
+	endTurn func()
 }
 
 // These pools hold payload buffers. Most payloads are small.
@@ -235,7 +241,7 @@ func (c *serverConn) seal(ctx context.Context, store Manager, g wire.Greeting, j
 		session, info, err = r.AwaitSeal(ctx, g.Epoch, access.ServerID)
 	}
 	if access.ReadWrite {
-		c.session, c.checkAccess, c.memory = session, access.Check, access.Memory
+		c.session, c.checkAccess, c.memory, c.turns = session, access.Check, access.Memory, access.Turns
 	}
 	return info, err
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -19,13 +20,13 @@ const saveTimeout = time.Second
 // (wire.PromiseProtocol), until the connection ends or ctx is done. It closes the connection. It
 // needs no Authorizer, because a replica makes promises only to the server that has sealed it.
 // Each request is refused unless allowed returns true.
-func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID string, allowed func() bool) error {
+func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID string, turns *pace.Turns, allowed func() bool) error {
 	defer nc.Close()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
 	in := bufio.NewReader(nc)
 	for {
-		err := servePromise(ctx, in, nc, store, serverID, allowed)
+		err := inTurn(ctx, in, turns, func() error { return servePromise(ctx, in, nc, store, serverID, allowed) })
 		if errors.Is(err, io.EOF) || ctx.Err() != nil {
 			return nil
 		}
@@ -33,6 +34,19 @@ func ServePromises(ctx context.Context, nc net.Conn, store Manager, serverID str
 			return fmt.Errorf("promise connection from %s: %w", nc.RemoteAddr(), err)
 		}
 	}
+}
+
+// inTurn waits for input and then for a turn, in which it calls serve.
+func inTurn(ctx context.Context, in *bufio.Reader, turns *pace.Turns, serve func() error) error {
+	if _, err := in.Peek(1); err != nil {
+		return err
+	}
+	end, err := turns.Await(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	return serve()
 }
 
 // servePromise reads and answers one request.
