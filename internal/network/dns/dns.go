@@ -36,8 +36,9 @@ const (
 	maxForwards = 512
 	// maxStreams is the maximum number of TCP connections per network.
 	maxStreams = 128
-	// shutdownTimeout bounds the wait for pending replies when a network is removed.
-	shutdownTimeout = time.Second
+	// shutdownTimeout bounds the wait for pending replies when a network is removed. It is short, because a workload can
+	// make its replies wait, and the setup of all other networks waits too.
+	shutdownTimeout = 20 * time.Millisecond
 	// resolvConf lists this host's resolvers.
 	resolvConf = "/etc/resolv.conf"
 	// timeout is how long to wait for each upstream resolver.

@@ -175,7 +175,7 @@ func TestBounds(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(10 * shutdownTimeout):
+	case <-time.After(10 * time.Second):
 		t.Error("a pending query blocked Close")
 	}
 }

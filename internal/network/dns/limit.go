@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -34,6 +35,10 @@ const (
 	// maxWaitingReplies is the maximum number of replies that may be waiting for free space in one socket's send buffer. Replies to
 	// an address that does not answer neighbor discovery fill that buffer for seconds.
 	maxWaitingReplies = 512
+	// streamBufferBytes is the size of a TCP connection's send buffer, and replyTimeout is how long a reply may wait there.
+	streamBufferBytes, replyTimeout = 16 << 10, 2 * time.Second
+	// drainInterval is how often a closing connection checks whether its replies have been acknowledged.
+	drainInterval = 10 * time.Millisecond
 )
 
 var errTooManyReplies = errors.New("too many DNS replies are waiting to be sent")
@@ -112,7 +117,9 @@ func (l streamListener) Accept() (net.Conn, error) {
 		}
 		streams, workload := l.service.streams, workloadAt(l.service.now(), conn.RemoteAddr())
 		if streams.acquire(workload) {
-			return &stream{conn, sync.OnceFunc(func() { streams.release(workload) })}, nil
+			tcp := conn.(*net.TCPConn)
+			_ = tcp.SetWriteBuffer(streamBufferBytes) // This fails only if the connection is closed.
+			return &stream{tcp, sync.OnceFunc(func() { streams.release(workload) })}, nil
 		}
 		_ = conn.Close()
 	}
@@ -120,14 +127,36 @@ func (l streamListener) Accept() (net.Conn, error) {
 
 // stream is a connection that releases its slot when it is closed.
 type stream struct {
-	net.Conn
+	*net.TCPConn
 	release func()
 }
 
-// Close implements net.Conn.
+// Write implements net.Conn.
+func (s *stream) Write(p []byte) (int, error) {
+	if err := s.SetWriteDeadline(time.Now().Add(replyTimeout)); err != nil {
+		return 0, err
+	}
+	return s.TCPConn.Write(p)
+}
+
+// Close implements net.Conn. It resets the connection unless the client takes its replies in time. The kernel would
+// otherwise keep them, in the memory that all sockets of the server share.
 func (s *stream) Close() error {
-	s.release()
-	return s.Conn.Close()
+	defer s.release()
+	for end := time.Now().Add(replyTimeout); s.unacknowledgedBytes() > 0; time.Sleep(drainInterval) {
+		if time.Now().After(end) {
+			return errors.Join(s.SetLinger(0), s.TCPConn.Close())
+		}
+	}
+	return s.TCPConn.Close()
+}
+
+// unacknowledgedBytes returns 0 if the connection is closed.
+func (s *stream) unacknowledgedBytes() (n int) {
+	if raw, err := s.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
+	}
+	return n
 }
 
 // datagramConn is a UDP socket that limits the rate of queries and the number of waiting replies, and drops queries that are

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -149,4 +150,30 @@ func TestRepliesDoNotAccumulateBehindAFullSocket(t *testing.T) {
 			t.Errorf("reply after the socket was drained: %v", err)
 		}
 	})
+}
+
+// After an ordinary close, the kernel would keep the replies for minutes, and no limit would count them.
+func TestUnreadRepliesDoNotOutliveTheirSlot(t *testing.T) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	listener := streamListener{ln, newService(func() layout.Network { return shop })}
+	for size, want := range map[int]error{100: nil, 64 << 20: syscall.ECONNRESET} {
+		client, err := net.Dial("tcp", ln.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		server, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _ = server.Write(make([]byte, size)) // The large write times out.
+		_ = server.Close()
+		if _, err := io.Copy(io.Discard, client); !errors.Is(err, want) {
+			t.Errorf("after a reply of %d bytes: got %v, want %v", size, err, want)
+		}
+		_ = client.Close()
+	}
 }
