@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"sync"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
@@ -13,24 +14,19 @@ import (
 
 // appVolumes returns the volumes of an app's instances. A volume that several apps mount in turn is
 // part of only one of them.
-func appVolumes(st *catalog.State, app *catalogv1.App) []*catalogv1.Volume {
-	return volumeOwners{}.volumesOf(st, app)
-}
-
-// volumeOwners caches the results of strongestClaims for one state, by project.
-type volumeOwners map[string]map[*catalogv1.Volume]claim
-
-// claim is an app's claim to a volume that matches one of its mounts.
-type claim struct {
-	appID      string
-	precedence int
-}
-
-func (o volumeOwners) volumesOf(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Volume) {
+func appVolumes(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Volume) {
+	claims := sync.OnceValue(func() map[*catalogv1.Volume]claim { return strongestClaims(st.InProjectOf(app)) })
+	owns := func(v *catalogv1.Volume) bool {
+		if user := serviceUsing(st, v); user != nil { // The usual case needs no search through all apps.
+			return user.GetMeta().GetId() == app.GetMeta().GetId()
+		}
+		strongest, claimed := claims()[v]
+		return !claimed || strongest.appID == app.GetMeta().GetId()
+	}
 	seen := map[*catalogv1.Volume]bool{}
 	for _, mount := range app.GetSpec().GetVolumes() {
 		for _, v := range mountedVolumes(st, app, mount) {
-			if !seen[v] && o.owns(st, app, v) {
+			if !seen[v] && owns(v) {
 				list = append(list, v)
 			}
 			seen[v] = true
@@ -39,30 +35,32 @@ func (o volumeOwners) volumesOf(st *catalog.State, app *catalogv1.App) (list []*
 	return list
 }
 
-// owns reports whether a volume that matches one of app's mounts is backed up with app.
-func (o volumeOwners) owns(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) bool {
-	id, project := app.GetMeta().GetId(), app.GetMeta().GetProject()
-	for m := range st.MachinesOf(v.GetMeta().GetId()) { // The usual case needs no search through all apps.
+// serviceUsing returns the service whose instance has a volume that still matches one of its mounts, or nil.
+func serviceUsing(st *catalog.State, v *catalogv1.Volume) *catalogv1.App {
+	for m := range st.MachinesOf(v.GetMeta().GetId()) {
 		user := st.Apps.Get(m.GetInstanceOf().GetAppId())
 		if user != nil && isService(user) && Mounts(user, v.GetMeta().GetName()) {
-			return user.GetMeta().GetId() == id
+			return user
 		}
 	}
-	if o[project] == nil {
-		o[project] = strongestClaims(st.In(project))
-	}
-	strongest, claimed := o[project][v]
-	return !claimed || strongest.appID == id
+	return nil
+}
+
+// claim is an app's claim to a volume that matches one of its mounts.
+type claim struct {
+	appID      string
+	precedence int
 }
 
 // strongestClaims returns the owner of each app volume in the selected project. A current instance takes
 // precedence over an absent instance, and then a service over a job. The older app wins a tie.
 func strongestClaims(st *catalog.State) map[*catalogv1.Volume]claim {
-	claims := map[*catalogv1.Volume]claim{}
+	claims, matches := map[*catalogv1.Volume]claim{}, mountMatches{}
 	for app := range st.Apps.InProject() {
 		current := MountedNames(st, app)
 		for _, mount := range app.GetSpec().GetVolumes() {
-			for _, v := range mountedVolumes(st, app, mount) {
+			volumes, _ := matches.of(st, app, mount)
+			for _, v := range volumes {
 				c := claim{appID: app.GetMeta().GetId(), precedence: 1}
 				if _, found := slices.BinarySearch(current, v.GetMeta().GetName()); found {
 					c.precedence += 2
@@ -100,6 +98,28 @@ func mountedVolumes(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVol
 	for _, v := range appplan.MountedVolumes(st, app, mount) {
 		if !appplan.PerInstance(mount) || isUserVolume(v) && !isMachineDisk(st, v) {
 			list = append(list, v)
+		}
+	}
+	return list
+}
+
+// mountMatches caches the results of mountedVolumes for one state, by project and name of the mount. Many jobs can have
+// the same mount, which can match thousands of volumes.
+type mountMatches map[[2]string][]*catalogv1.Volume
+
+func (m mountMatches) of(st *catalog.State, app *catalogv1.App, mount *argonv1.AppVolume) (_ []*catalogv1.Volume, cached bool) {
+	key := [2]string{app.GetMeta().GetProject(), mount.GetName()}
+	if _, cached = m[key]; !cached {
+		m[key] = mountedVolumes(st, app, mount)
+	}
+	return m[key], cached
+}
+
+// notSeenBefore returns the volumes of an app's mounts, except for the mounts that an earlier app also has.
+func (m mountMatches) notSeenBefore(st *catalog.State, app *catalogv1.App) (list []*catalogv1.Volume) {
+	for _, mount := range app.GetSpec().GetVolumes() {
+		if volumes, cached := m.of(st, app, mount); !cached {
+			list = append(list, volumes...)
 		}
 	}
 	return list

@@ -168,7 +168,7 @@ type candidate struct {
 // candidates returns all machines, apps and shares, and the volumes that belong to none of them.
 func candidates(st *catalog.State) (list []candidate) {
 	const removed = argonv1.DesiredState_DESIRED_STATE_REMOVED
-	owned, owners := map[*catalogv1.Volume]bool{}, volumeOwners{}
+	owned, matches := map[*catalogv1.Volume]bool{}, mountMatches{}
 	add := func(kind string, r record.Named, wanted bool, volumes []*catalogv1.Volume) {
 		for _, v := range volumes {
 			owned[v] = true
@@ -186,7 +186,7 @@ func candidates(st *catalog.State) (list []candidate) {
 	}
 	for app := range st.Apps.Values() {
 		wanted := app.GetDesired() != removed && !isMount(app) && app.GetSubvolume().GetBackupJobId() == ""
-		add(record.AppNoun(app), app, wanted, owners.volumesOf(st, app))
+		add(record.AppNoun(app), app, wanted, matches.notSeenBefore(st, app))
 	}
 	for v := range st.Volumes.Values() {
 		add(catalog.KindVolume, v, isUserVolume(v) && !owned[v] && v.GetMeta().GetLabels()[LabelBackup] != Replaced, nil)
