@@ -200,7 +200,7 @@ func newServer(o Options, g *prerequisites, restart func()) *server {
 	s := &server{
 		Options: o, paths: g.paths, member: g.member, resources: g.resources, disks: g.disks, ballast: g.ballast,
 		sockets: tcpmem.NewBudget(tcpmem.DefaultLimit()),
-		metrics: metrics.New(o.Version, o.Log), restart: restart,
+		metrics: metrics.New(o.Version, g.member.RunsEtcd, o.Log), restart: restart,
 		ready: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	s.enrollment = enrollment.New(enrollment.Options{

@@ -23,7 +23,7 @@ func (s *server) Version() string { return s.Options.Version }
 func (s *server) LogDir() string { return LogDir(s.paths.dir) }
 
 // Metrics implements rpc.Local.
-func (s *server) Metrics() http.Handler { return s.metrics.Handler(s.member.RunsEtcd) }
+func (s *server) Metrics() http.Handler { return s.metrics }
 
 // Env implements rpc.Local.
 func (s *server) Env() *resource.Env {

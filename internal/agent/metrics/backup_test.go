@@ -29,9 +29,9 @@ func backupState() *catalog.State {
 }
 
 func TestBackupMetrics(t *testing.T) {
-	s, _, _ := newTestServer(t)
+	s, _, _ := newTestServer(t, false)
 	const web = `{kind="machine",name="web",policy="nightly",project="default"} `
-	wantLines(t, scrape(t, s, false), true,
+	wantLines(t, scrape(t, s), true,
 		"argon_backup_last_success_timestamp_seconds"+web+"100",
 		"argon_backup_last_failed"+web+"1",
 		"argon_backup_last_duration_seconds"+web+"7",

@@ -34,12 +34,14 @@ const (
 type Server struct {
 	registry                *prometheus.Registry
 	leaseMargin, pass, plan prometheus.Histogram
-	log                     *slog.Logger
+	// Handler serves scrapes in the Prometheus text format or another negotiated format.
+	http.Handler
 }
 
 // New returns the metrics of a server that runs the given version. Use [Server.Add] to register the
-// collectors of its components once they exist.
-func New(version string, log *slog.Logger) *Server {
+// collectors of its components once they exist. The votes callback reports whether this server runs
+// an etcd member, in which case etcd's metrics are included.
+func New(version string, votes func() bool, log *slog.Logger) *Server {
 	s := &Server{
 		registry: prometheus.NewRegistry(),
 		leaseMargin: prometheus.NewHistogram(prometheus.HistogramOpts{
@@ -57,7 +59,6 @@ func New(version string, log *slog.Logger) *Server {
 			Help:    "Duration of the leader's cluster-wide planning passes. Only the leader plans.",
 			Buckets: []float64{0.0001, 0.001, 0.01, 0.1, 1, 10},
 		}),
-		log: log,
 	}
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "argon_build_info", Help: "Constant 1, labeled with the running version.", ConstLabels: prometheus.Labels{"version": version},
@@ -65,6 +66,13 @@ func New(version string, log *slog.Logger) *Server {
 	build.Set(1)
 	s.registry.MustRegister(s.leaseMargin, s.pass, s.plan, build,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	s.Handler = promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdMetrics(votes)}, promhttp.HandlerOpts{
+		// A failing collector must not hide the other metrics.
+		ErrorHandling:       promhttp.ContinueOnError,
+		ErrorLog:            scrapeErrors{log},
+		Timeout:             scrapeTimeout,
+		MaxRequestsInFlight: maxScrapes,
+	})
 	return s
 }
 
@@ -119,18 +127,6 @@ func (l *leader) Collect(out chan<- prometheus.Metric) {
 	for network, servers := range l.unreachable() {
 		out <- gauge(failedLinks, servers, network)
 	}
-}
-
-// Handler serves scrapes in the Prometheus text format or another negotiated format. The votes
-// callback reports whether this server runs an etcd member, in which case etcd's metrics are
-// included.
-func (s *Server) Handler(votes func() bool) http.Handler {
-	return promhttp.HandlerFor(prometheus.Gatherers{s.registry, etcdMetrics(votes)}, promhttp.HandlerOpts{
-		// A failing collector must not hide the other metrics.
-		ErrorHandling: promhttp.ContinueOnError,
-		ErrorLog:      scrapeErrors{s.log},
-		Timeout:       scrapeTimeout, MaxRequestsInFlight: maxScrapes,
-	})
 }
 
 type scrapeErrors struct{ log *slog.Logger }

@@ -44,7 +44,7 @@ func (attached) Counters() mirror.Counters {
 }
 
 // newTestServer returns a Server with all collectors registered.
-func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State) {
+func newTestServer(t *testing.T, votes bool) (s *Server, served *Volumes, st *catalog.State) {
 	t.Helper()
 	st = catalog.NewState()
 	st.Revision = 7
@@ -63,7 +63,7 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 		Assignment: &catalogv1.Assignment{ServerId: "S"}, Status: &catalogv1.MachineStatus{State: argonv1.MachineState_MACHINE_STATE_RUNNING},
 	})
 	state := func() *catalog.State { return st }
-	s, served = New("v1", slog.New(slog.DiscardHandler)), NewVolumes(state)
+	s, served = New("v1", func() bool { return votes }, slog.New(slog.DiscardHandler)), NewVolumes(state)
 	s.Add(served, Parts{
 		ServerID: "S", State: state, Behind: func() time.Duration { return time.Second }, Events: func() int { return 3 },
 		Fencing: func(context.Context) fence.Stats { return fence.Stats{Lapses: 1, Resumed: 2, Frozen: 3} },
@@ -94,10 +94,10 @@ func newTestServer(t *testing.T) (s *Server, served *Volumes, st *catalog.State)
 }
 
 // scrape returns the body of a scrape response.
-func scrape(t *testing.T, s *Server, votes bool) string {
+func scrape(t *testing.T, s *Server) string {
 	t.Helper()
 	w := httptest.NewRecorder()
-	s.Handler(func() bool { return votes }).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	s.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	if w.Code != http.StatusOK {
 		t.Fatalf("scrape returned status %d: %s", w.Code, w.Body)
 	}
@@ -114,14 +114,14 @@ func wantLines(t *testing.T, text string, want bool, lines ...string) {
 }
 
 func TestExportedMetrics(t *testing.T) {
-	s, served, st := newTestServer(t)
+	s, served, st := newTestServer(t, false)
 	v := served.Open("V")
 	v.Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_WAITING})
 	v.Took(volume.OpWrite, 3*time.Millisecond)
 	v.Took(volume.OpTrim, time.Second) // not measured
 	s.LeaseRenewed(2200 * time.Millisecond)
 	s.LeaseRenewed(-time.Second)
-	text := scrape(t, s, false)
+	text := scrape(t, s)
 	wantLines(t, text, true,
 		`argon_build_info{version="v1"} 1`,
 		`argon_lease_lapses_total 1`,
@@ -161,38 +161,38 @@ func TestExportedMetrics(t *testing.T) {
 	// Removed objects and old names are no longer exported.
 	st.Volumes.Get("V").Meta.Name = "data"
 	st.Machines.Delete("M")
-	text = scrape(t, s, false)
+	text = scrape(t, s)
 	wantLines(t, text, true, `argon_volume_waiting{project="default",volume="data"} 1`)
 	if strings.Contains(text, `volume="db"`) || strings.Contains(text, `machine="web"`) {
 		t.Error("a stale name is still exported")
 	}
 	again := served.Open("V") // Reopen before the previous attachment is closed.
 	v.Close()
-	if !strings.Contains(scrape(t, s, false), `volume="data"`) {
+	if !strings.Contains(scrape(t, s), `volume="data"`) {
 		t.Error("closing the previous attachment removed the new attachment's metrics")
 	}
 	again.Close()
-	if strings.Contains(scrape(t, s, false), `volume="data"`) {
+	if strings.Contains(scrape(t, s), `volume="data"`) {
 		t.Error("a closed volume is still exported")
 	}
 }
 
 // Leader metrics are removed when leadership ends and registered again for the next term.
 func TestLeaderMetrics(t *testing.T) {
-	s := New("v1", slog.New(slog.DiscardHandler))
+	s := New("v1", func() bool { return false }, slog.New(slog.DiscardHandler))
 	for range 2 {
 		end := s.RegisterLeader(backupState, func() int { return 0 }, func() map[string]int { return nil })
-		wantLines(t, scrape(t, s, false), true, "argon_cluster_warnings 0")
+		wantLines(t, scrape(t, s), true, "argon_cluster_warnings 0")
 		end()
-		wantLines(t, scrape(t, s, false), false, "argon_cluster_warnings 0")
+		wantLines(t, scrape(t, s), false, "argon_cluster_warnings 0")
 	}
 }
 
 // Metric names follow the Prometheus conventions.
 func TestConventions(t *testing.T) {
-	s, served, _ := newTestServer(t)
+	s, served, _ := newTestServer(t, false)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
-	problems, err := promlint.New(bytes.NewBufferString(scrape(t, s, false))).Lint()
+	problems, err := promlint.New(bytes.NewBufferString(scrape(t, s))).Lint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,10 +207,10 @@ var metricName = regexp.MustCompile(`\b(?:argon|etcd|process|go)_[a-z0-9_]+[a-z0
 
 // exportedNames returns the names of all series that a leader exports.
 func exportedNames(t *testing.T) map[string]bool {
-	s, served, _ := newTestServer(t)
+	s, served, _ := newTestServer(t, true)
 	served.Open("V").Attach(attached{argonv1.VolumeCondition_VOLUME_CONDITION_SERVING})
 	there := map[string]bool{}
-	for line := range strings.Lines(scrape(t, s, true)) {
+	for line := range strings.Lines(scrape(t, s)) {
 		if name := metricName.FindString(line); name != "" && !strings.HasPrefix(line, "#") {
 			there[name] = true
 		}
@@ -283,11 +283,11 @@ func TestProtectionBeforeTheCatalogIsLoaded(t *testing.T) {
 func TestAbandonedScrapesAreLimited(t *testing.T) {
 	gathering, release := make(chan struct{}), make(chan struct{})
 	defer close(release)
-	h := New("test", slog.New(slog.DiscardHandler)).Handler(func() bool {
+	h := New("test", func() bool {
 		gathering <- struct{}{}
 		<-release
 		return false
-	})
+	}, slog.New(slog.DiscardHandler))
 	abandoned, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range maxScrapes {
