@@ -451,7 +451,8 @@ func (s *server) resourceEnv(m *components) *resource.Env {
 		},
 		Now: time.Now, Log: s.Log, SignCertificate: m.apps.SignCertificate, DescribeFrozen: m.fence.DescribeFrozen,
 
-		Imports: &peerlimit.Counter{}, Exports: &peerlimit.Counter{}, AccessLog: m.proxy.AccessLog,
+		Imports: &peerlimit.Counter{}, Exports: &peerlimit.Counter{}, RegistryCalls: &peerlimit.Counter{},
+		AccessLog: m.proxy.AccessLog,
 		HostResources: backend.Host{
 			Agent: m.agent, Dirs: s.paths.guestDirs(), Mounts: m.mounts, VolumeSockets: m.volumes.Sockets,
 		}.Resources,

@@ -106,8 +106,8 @@ type Env struct {
 	Now   func() time.Time
 	Log   *slog.Logger
 
-	// Imports and Exports count the transfers in progress by project. A nil counter means no limit.
-	Imports, Exports *peerlimit.Counter
+	// These fields count the operations in progress by project. A nil counter means no limit.
+	Imports, Exports, RegistryCalls *peerlimit.Counter
 }
 
 // Disks adds disks to this server.

@@ -87,22 +87,28 @@ const maxTenantTransfers = 8
 
 // BeginImport counts an import toward the project's limit until end is called. Cluster admins have no limit.
 func (env *Env) BeginImport(ctx context.Context) (end func(), err error) {
-	return env.beginTransfer(ctx, env.Imports, "imports")
+	return env.beginTransfer(ctx, env.Imports, maxTenantTransfers, "imports")
 }
 
 // BeginExport is like BeginImport, for an export.
 func (env *Env) BeginExport(ctx context.Context) (end func(), err error) {
-	return env.beginTransfer(ctx, env.Exports, "exports")
+	return env.beginTransfer(ctx, env.Exports, maxTenantTransfers, "exports")
 }
 
-func (env *Env) beginTransfer(ctx context.Context, open *peerlimit.Counter, what string) (end func(), err error) {
+// BeginRegistryCall is like BeginImport, for a login or a lookup at a registry. Each can buffer a response of 4 MiB.
+func (env *Env) BeginRegistryCall(ctx context.Context) (end func(), err error) {
+	const limit = 32
+	return env.beginTransfer(ctx, env.RegistryCalls, limit, "calls to registries")
+}
+
+func (env *Env) beginTransfer(ctx context.Context, open *peerlimit.Counter, limit int, what string) (end func(), err error) {
 	if open == nil || IsClusterAdmin(ctx, env.CachedState(ctx)) {
 		return func() {}, nil
 	}
 	project := record.ProjectName(ProjectFrom(ctx))
-	if !open.Acquire(project, 1, maxTenantTransfers) {
+	if !open.Acquire(project, 1, limit) {
 		return nil, Errorf(ReasonTooMany, "project %s: too many %s in progress on this server (limit %d)",
-			project, what, maxTenantTransfers)
+			project, what, limit)
 	}
 	return func() { open.Release(project, 1) }, nil
 }

@@ -33,6 +33,15 @@ func TestOnlyTheWritePathWritesSpecs(t *testing.T) {
 	}
 }
 
+func TestHTTPClientsLimitResponseHeaders(t *testing.T) {
+	for name := range matchesOutside(t, `http\.Transport\{`, "internal/cli/") {
+		source, err := os.ReadFile(filepath.Join(root, name))
+		if err != nil || !strings.Contains(string(source), "MaxResponseHeaderBytes") {
+			t.Errorf("%s: set MaxResponseHeaderBytes to httplimit.ResponseHeaderBytes (%v)", name, err)
+		}
+	}
+}
+
 // matchesOutside returns the first match of a pattern in each source file below internal. It skips the tests and the
 // exempt directories.
 func matchesOutside(t *testing.T, pattern string, exempt ...string) map[string][]byte {

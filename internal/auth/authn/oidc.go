@@ -20,6 +20,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 const (
@@ -60,7 +61,8 @@ func Discover(ctx context.Context, settings *argonv1.IdentityProvider, clientSec
 	}
 	client := &http.Client{
 		Timeout: providerTimeout, Transport: &http.Transport{
-			Proxy: http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true,
+			MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes,
+			Proxy:                  http.ProxyFromEnvironment, TLSClientConfig: config, DisableKeepAlives: true,
 		},
 	}
 	remote, err := oidc.NewProvider(oidc.ClientContext(ctx, client), settings.GetIssuer())

@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 const (
@@ -65,8 +66,9 @@ func Request(ctx context.Context, address string, tok Token, req *argonv1.AdmitR
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
 	transport := &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
-		TLSHandshakeTimeout: dialTimeout,
+		MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes,
+		DialContext:            (&net.Dialer{Timeout: dialTimeout}).DialContext,
+		TLSHandshakeTimeout:    dialTimeout,
 		TLSClientConfig: &tls.Config{
 			MinVersion: tls.VersionTLS13,
 			// Skip the standard TLS verification and use VerifyConnection instead. The peer may be

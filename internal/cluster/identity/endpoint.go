@@ -13,6 +13,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 // Endpoint is a server's address and ports, as saved in server.json for use while the catalog is
@@ -174,7 +175,7 @@ func (id Server) ShuffledVoters() []Endpoint {
 
 // Client returns a client for the server's API. The caller must call done to release it.
 func (w Endpoint) Client(config *tls.Config) (_ argonv1connect.ClusterServiceClient, done func()) {
-	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}
+	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true, MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes}
 	return argonv1connect.NewClusterServiceClient(&http.Client{Transport: transport}, "https://"+w.APIAddress()),
 		transport.CloseIdleConnections
 }

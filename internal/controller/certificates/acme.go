@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/resource/secrets"
 	"github.com/argon-cluster/argon/internal/resource/webcert"
@@ -38,7 +39,7 @@ func (l Leader) order(ctx context.Context, r request, st *catalog.State) (*tls.C
 	if err != nil {
 		return nil, fmt.Errorf("create account key: %w", err)
 	}
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes}
 	defer transport.CloseIdleConnections()
 	if r.caPEM != "" {
 		transport.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}

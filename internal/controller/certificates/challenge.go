@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 	"github.com/argon-cluster/argon/internal/network/proxy"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
@@ -112,7 +113,7 @@ func checkHTTP(ctx context.Context, address string, c *argonv1.Cluster) error {
 	if err != nil {
 		return err
 	}
-	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	res, err := (&http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes}).RoundTrip(req)
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 const (
@@ -40,11 +42,12 @@ func NewTransport(policy func() Policy) *Transport {
 func newTransport(policy func() Policy, proxy func(*http.Request) (*url.URL, error)) *Transport {
 	t := &Transport{policy: policy, proxy: proxy}
 	t.direct = &http.Transport{
-		DialContext:           t.dial,
-		ForceAttemptHTTP2:     true,
-		TLSHandshakeTimeout:   dialTimeout,
-		ResponseHeaderTimeout: headerTimeout,
-		DisableKeepAlives:     true, // a reused connection would outlive a change of the allow list
+		MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes,
+		DialContext:            t.dial,
+		ForceAttemptHTTP2:      true,
+		TLSHandshakeTimeout:    dialTimeout,
+		ResponseHeaderTimeout:  headerTimeout,
+		DisableKeepAlives:      true, // a reused connection would outlive a change of the allow list
 	}
 	// The operator chose the proxy, so its own address is not checked.
 	t.proxied = t.direct.Clone()

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 // This file has both ends of the Unix socket through which the daemon controls its proxy.
@@ -105,9 +107,12 @@ func (c Client) call(ctx context.Context, method, path string, body []byte, resu
 	if err != nil {
 		return err
 	}
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(c.Dir, socketName))
-	}}
+	transport := &http.Transport{
+		MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes, DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(c.Dir, socketName))
+		},
+	}
 	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return fmt.Errorf("reach the proxy: %w", err)

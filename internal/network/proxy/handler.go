@@ -234,7 +234,9 @@ var notInPath = regexp.MustCompile(`[^A-Za-z0-9._~!$&'()*+,;=:@\[\]%/-]`)
 
 // rewrite prepares a request for a backend. It keeps the host, the path and the query.
 func rewrite(r *httputil.ProxyRequest) {
-	r.Out.URL.Scheme, r.Out.URL.Host, r.Out.URL.RawQuery = "http", "backend", r.In.URL.RawQuery
+	r.Out.URL.Scheme, r.Out.URL.Host = "http", "backend"
+	// HTTP/2 allows a space, which would end the target in the request line of HTTP/1.
+	r.Out.URL.RawQuery = strings.ReplaceAll(r.In.URL.RawQuery, " ", "%20")
 	// After any character that is not allowed in a path, package url would discard the client's escapes.
 	r.Out.URL.RawPath = notInPath.ReplaceAllStringFunc(r.In.URL.RawPath, url.PathEscape)
 	header := r.Out.Header

@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
 	"net/netip"
 	"net/url"
 	"os"
@@ -529,4 +530,13 @@ func FuzzMatch(f *testing.F) {
 			t.Errorf("%q evades its route", target)
 		}
 	})
+}
+
+func TestSpaceInQueryIsEscaped(t *testing.T) {
+	in := httptest.NewRequestWithContext(context.WithValue(t.Context(), exchangeKey{}, &exchange{}), http.MethodGet, "/", nil)
+	in.URL.RawQuery = "a /admin"
+	r := &httputil.ProxyRequest{In: in, Out: in.Clone(t.Context())}
+	if rewrite(r); r.Out.URL.RequestURI() != "/?a%20/admin" {
+		t.Errorf("the backend gets %q", r.Out.URL.RequestURI())
+	}
 }

@@ -147,7 +147,7 @@ func (s Service) certificateOwner(ctx context.Context, req *argonv1.IssueClientC
 }
 
 // recordCertificate stores the record of a new certificate. It conflicts with a revocation of the caller's certificate,
-// so that whoever has stolen a certificate cannot stay ahead by renewing it.
+// so that a thief cannot keep a certificate valid by renewing it.
 func (s Service) recordCertificate(
 	ctx context.Context, req *argonv1.IssueClientCertificateRequest, ttl time.Duration, issued *argonv1.ClientCertificate,
 ) error {

@@ -75,6 +75,11 @@ func needsLookup(have *catalogv1.Image, ref image.Reference, policy argonv1.Pull
 }
 
 func (s Service) lookUp(ctx context.Context, st *catalog.State, ref image.Reference) (digest string, err error) {
+	end, err := s.Env.BeginRegistryCall(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer end()
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	registries := s.Env.Images.Registries()

@@ -169,6 +169,11 @@ func tryLogin(ctx context.Context, env *resource.Env, is resource.Object, s *arg
 	if s.GetSkipCheck() {
 		return nil
 	}
+	end, err := env.BeginRegistryCall(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
 	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
 	defer cancel()
 	if err := env.Images.Registries().CheckLogin(ctx, is.Name, LoginOf(s)); err != nil {

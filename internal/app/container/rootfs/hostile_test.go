@@ -50,6 +50,21 @@ func TestDockerArchiveLinksAreLimited(t *testing.T) {
 	}
 }
 
+func TestDockerArchiveWithSparseFileIsRejected(t *testing.T) {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	// Package tar does not write sparse files, so the records get their real names afterwards.
+	hole := map[string]string{"GNU_sparse.size": "1000000", "GNU_sparse.numblocks": "1", "GNU_sparse.map": "0,0"}
+	err := errors.Join(w.WriteHeader(&tar.Header{Name: "layer", PAXRecords: hole}), w.WriteHeader(&tar.Header{Name: "manifest.json"}), w.Close())
+	path := filepath.Join(t.TempDir(), "image.tar")
+	if err := errors.Join(err, os.WriteFile(path, bytes.ReplaceAll(b.Bytes(), []byte("GNU_"), []byte("GNU.")), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := rootfs.Load(path, rootfs.LoadOptions{}); err == nil || !strings.Contains(err.Error(), "sparse") {
+		t.Errorf("got %v, want an error about the sparse file", err)
+	}
+}
+
 // Every section of the test executable has the same long name. debug/elf would allocate a copy of
 // that name for each section.
 func TestLoadIgnoresSectionNames(t *testing.T) {

@@ -193,6 +193,9 @@ func loadDir(dir string, o LoadOptions) (v1.Image, error) {
 func loadTar(parts tarFiles, o LoadOptions) (v1.Image, error) {
 	file := parts.file
 	switch {
+	case parts.sparse && (parts.has(indexName) || parts.has("manifest.json")):
+		// No tool writes such an archive. A sparse layer could claim a size that takes years to hash.
+		return nil, errors.New("damaged image: the archive has a sparse file")
 	case parts.has(indexName):
 		return layoutImage(parts, o.Architecture)
 	case parts.has("manifest.json"):
@@ -217,6 +220,8 @@ type tarFiles struct {
 	parts map[string][2]int64
 	// links counts the symlinks and hard links.
 	links int
+	// sparse is set if any file is sparse.
+	sparse bool
 }
 
 func (t tarFiles) has(name string) bool { _, ok := t.parts[name]; return ok }
@@ -256,6 +261,7 @@ func scan(file string) (tarFiles, error) {
 		if dataEnd = at; h.Typeflag == tar.TypeReg && !isSparse(h) {
 			dataEnd += h.Size // Sparse files are excluded, because their size differs from their length in the archive.
 		}
+		t.sparse = t.sparse || isSparse(h)
 		if h.Typeflag == tar.TypeSymlink || h.Typeflag == tar.TypeLink {
 			t.links++
 		}

@@ -96,8 +96,9 @@ func (k *creator) mountImage(dir string, ns *os.File) error {
 	if err := bind(k.spec.Root, imageDir, 0, ns); err != nil {
 		return err
 	}
-	// The layer is discarded with the container, so it need not be synced to disk.
-	const options = "volatile,lowerdir=" + imageDir + ",upperdir=" + upperDir + ",workdir=" + workDir
+	// The layer is discarded with the container, so it need not be synced to disk. Without file handles for it, the
+	// client of a share cannot forge one that leads into the file server's own container.
+	const options = "volatile,nfs_export=off,lowerdir=" + imageDir + ",upperdir=" + upperDir + ",workdir=" + workDir
 	if err := unix.Mount("overlay", runc.Root, "overlay", unix.MS_NODEV, options); err != nil {
 		return fmt.Errorf("mount image overlay: %w", err)
 	}

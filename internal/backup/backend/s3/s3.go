@@ -24,6 +24,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/backup/backend"
 	"github.com/argon-cluster/argon/internal/backup/backend/retry"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 // Config describes a location in a bucket.
@@ -60,7 +61,8 @@ func Open(ctx context.Context, c Config) (backend.Backend, error) {
 		return nil, err
 	}
 	b := &bucket{name: c.Bucket, prefix: c.Prefix, transport: &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: retry.Dial, TLSClientConfig: &tls.Config{RootCAs: c.Roots},
+		MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes,
+		Proxy:                  http.ProxyFromEnvironment, DialContext: retry.Dial, TLSClientConfig: &tls.Config{RootCAs: c.Roots},
 		TLSHandshakeTimeout: 20 * time.Second, IdleConnTimeout: 15 * time.Second, MaxIdleConnsPerHost: 64, DisableCompression: true,
 	}}
 	b.client, err = minio.NewCore(c.Endpoint.Host, &minio.Options{

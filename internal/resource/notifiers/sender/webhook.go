@@ -10,6 +10,7 @@ import (
 	"time"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/httplimit"
 )
 
 // payload is the body of a webhook request. The format is documented in docs/how-to/notifications.md.
@@ -55,7 +56,8 @@ func (d destination) post(ctx context.Context, m message) error {
 	}
 	c := http.Client{
 		Transport: &http.Transport{
-			Proxy: http.ProxyFromEnvironment, TLSClientConfig: d.tlsConfig(), TLSHandshakeTimeout: sendTimeout,
+			MaxResponseHeaderBytes: httplimit.ResponseHeaderBytes,
+			Proxy:                  http.ProxyFromEnvironment, TLSClientConfig: d.tlsConfig(), TLSHandshakeTimeout: sendTimeout,
 			DisableKeepAlives: true,
 		},
 		// Following a redirect could drop the body, and would disclose the URL in the Referer header.
