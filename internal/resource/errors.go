@@ -9,6 +9,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/cluster/pki"
 	"github.com/argon-cluster/argon/internal/host/logfile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/image"
@@ -68,6 +69,7 @@ var sentinels = []struct {
 	{catalog.ErrFull, ReasonCatalogFull},
 	{catalog.ErrCursor, ReasonInvalid},
 	{logfile.ErrCursor, ReasonInvalid},
+	{pki.ErrRequest, ReasonInvalid},
 	{image.ErrNotImage, ReasonInvalid},
 	{fetch.ErrNotAllowed, ReasonInvalid},
 	{image.ErrChecksum, ReasonInvalid},

@@ -37,7 +37,7 @@ var limits = []limit{
 func CheckLimits(st, next *catalog.State) error {
 	for _, l := range limits {
 		if n := l.measure(next); n > l.most && n > l.measure(st) {
-			return fmt.Errorf("too many %s: %s (only a cluster admin may exceed %s)", l.what, l.format(n), l.format(l.most))
+			return fmt.Errorf("too many %s: %s (limit %s, which only a cluster admin may exceed)", l.what, l.format(n), l.format(l.most))
 		}
 	}
 	return nil

@@ -192,13 +192,13 @@ func (a *CA) IssueClient(request []byte, who Identity, life time.Duration, now t
 func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*x509.Certificate, error) {
 	csr, err := x509.ParseCertificateRequest(request)
 	if err != nil {
-		return nil, fmt.Errorf("parse certificate request: %w", err)
+		return nil, fmt.Errorf("%w: %w", ErrRequest, err)
 	}
 	if err := checkPublicKey(csr.PublicKey); err != nil {
 		return nil, err
 	}
 	if err := csr.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("verify certificate request signature: %w", err)
+		return nil, fmt.Errorf("%w: verify its signature: %w", ErrRequest, err)
 	}
 	if template.SerialNumber, err = newSerial(); err != nil {
 		return nil, err
@@ -213,7 +213,10 @@ func (a *CA) issue(request []byte, template *x509.Certificate, now time.Time) (*
 	return x509.ParseCertificate(der)
 }
 
-var errKeyType = errors.New("unsupported key in the certificate request (want ECDSA P-256, Ed25519 or RSA of 2048 to 8192 bits)")
+// ErrRequest reports a certificate request that the CA does not sign.
+var ErrRequest = errors.New("invalid certificate request")
+
+var errKeyType = fmt.Errorf("%w: unsupported key (want ECDSA P-256, Ed25519 or RSA of 2048 to 8192 bits)", ErrRequest)
 
 // checkPublicKey rejects keys that are too weak to be trusted for years, or so large that verifying a signature can
 // take hours. crypto/tls has the same upper limit.

@@ -6,6 +6,7 @@ package pace
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"time"
 )
@@ -30,10 +31,18 @@ func (t *Turns) Await(ctx context.Context) (end func(), _ error) {
 	if t == nil {
 		return func() {}, nil
 	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	select {
 	case t.taken <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
+	}
+	if len(t.taken) > 1 {
+		// Goroutines that wake each other share one time slice, and keep the scheduler from the global queue, in which
+		// those wait that the network has woken. Yielding sends this request to the end of that queue.
+		runtime.Gosched()
 	}
 	leave := sync.OnceFunc(func() { <-t.taken })
 	timer := time.AfterFunc(t.length, leave)

@@ -7,12 +7,14 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/layer"
 	"github.com/argon-cluster/argon/internal/volume/replica"
@@ -140,4 +142,32 @@ func TestRequestsWaitForTheMemoryBudget(t *testing.T) {
 			t.Error("a closed connection holds memory")
 		}
 	})
+}
+
+func TestBufferedRequestsAreDroppedWithTheConnection(t *testing.T) {
+	const sent = 500
+	var executed atomic.Int32
+	count := func(wire.Header) error {
+		executed.Add(1)
+		return nil
+	}
+	ours, theirs := net.Pipe()
+	store := newDisk(t).store
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		_ = replica.Serve(t.Context(), theirs, store, func(_ context.Context, g wire.Greeting) (replica.Access, error) {
+			return replica.Access{
+				Epoch: g.Epoch, ReadWrite: true, Check: count, Memory: semaphore.NewWeighted(1 << 30), Turns: pace.NewTurns(time.Hour),
+			}, nil
+		})
+	})
+	primary{t, ours}.must(wire.Header{Verb: wire.Hello}, wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: 1}.Marshal())
+	head := make([]byte, wire.HeaderSize)
+	wire.Header{Verb: wire.Sums, Len: region}.Put(head)
+	_, _ = ours.Write(bytes.Repeat(head, sent))
+	_ = ours.Close()
+	serving.Wait()
+	if n := executed.Load(); n == 0 || n == sent {
+		t.Errorf("%d of %d requests were executed", n, sent)
+	}
 }

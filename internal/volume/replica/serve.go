@@ -43,6 +43,8 @@ const (
 // request or is rejected by authorize.
 func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer) error {
 	defer nc.Close()
+	ctx, hangUp := context.WithCancel(ctx)
+	defer hangUp()
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	defer stop()
 	var watching sync.WaitGroup
@@ -51,7 +53,7 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	defer close(over)
 	c := &serverConn{
 		nc: nc, corked: cork.Of(nc), in: bufio.NewReaderSize(nc, 64<<10), out: bufio.NewWriterSize(nc, 64<<10),
-		slots: make(chan struct{}, window),
+		slots: make(chan struct{}, window), hangUp: hangUp,
 	}
 	var suspended <-chan struct{}
 	c.found = func(r *Replica) {
@@ -89,6 +91,7 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 // without waiting for another goroutine (Schmidt et al. 2000, Leader/Followers).
 type serverConn struct {
 	nc          net.Conn
+	hangUp      func() // ends the waits for memory and turns, so that buffered requests are dropped
 	session     *Session
 	slots       chan struct{} // one per unanswered request
 	readOwner   *readowner.Watchdog
@@ -494,6 +497,7 @@ func (c *serverConn) flush() {
 func (c *serverConn) check(err error) {
 	if err != nil && !c.broken {
 		c.broken = true
+		c.hangUp()
 		_ = c.nc.Close() // This also stops the reader.
 	}
 }
