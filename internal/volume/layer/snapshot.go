@@ -13,6 +13,9 @@ const MaxSnapshots = 100
 // ErrTooMany indicates that the limit on snapshots or layers has been reached.
 var ErrTooMany = errors.New("layer limit reached: delete snapshots first")
 
+// ErrBacklog indicates that a snapshot must wait until compaction has reclaimed the space of deleted ones.
+var ErrBacklog = errors.New("deleted snapshots still take too much space")
+
 // prepared is a layer whose files were created in advance.
 type prepared struct {
 	number uint32
@@ -20,7 +23,7 @@ type prepared struct {
 }
 
 // Prepare durably creates the next layer's files, so that Snapshot only has to write the
-// superblock. It returns ErrTooMany if Snapshot would.
+// superblock. It returns ErrTooMany or ErrBacklog if Snapshot would.
 func (f *Files) Prepare() error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()
@@ -51,12 +54,31 @@ func (f *Files) prepareLocked() error {
 	if f.prepared != nil {
 		return nil
 	}
+	if err := f.checkBacklog(); err != nil {
+		return err
+	}
 	sb, number := f.Superblock(), f.nextNumber()
 	l, err := f.emptyLayer(number, sb)
 	if err != nil {
 		return fmt.Errorf("replica %s: prepare new layer: %w", f.dir, err)
 	}
 	f.prepared = &prepared{number: number, layer: l}
+	return nil
+}
+
+// checkBacklog returns ErrBacklog if the replica takes more space than its snapshots, its current content and one more
+// copy could. Quotas count no deleted snapshot, so deleting and taking snapshots must not outrun compaction.
+func (f *Files) checkBacklog() error {
+	if !f.Compactable() {
+		return nil
+	}
+	used, err := f.used()
+	if err != nil {
+		return err
+	}
+	if copies := uint64(len(f.Snapshots()) + 2); used > copies*uint64(f.Size()) {
+		return fmt.Errorf("replica %s: %w", f.dir, ErrBacklog)
+	}
 	return nil
 }
 
@@ -72,7 +94,7 @@ func (f *Files) unprepare() {
 
 // Snapshot records the current content as the snapshot with the given ID, and starts a new layer.
 // It does nothing if the newest snapshot already has that ID and nothing has been written since. In
-// any other case, an existing snapshot with the same ID is deleted.
+// any other case, an existing snapshot with the same ID is deleted. It does not return ErrBacklog after Prepare.
 func (f *Files) Snapshot(id uint32, generation uint64) error {
 	f.preparing.Lock()
 	defer f.preparing.Unlock()

@@ -9,20 +9,8 @@ import (
 // Usage returns the replica's total disk usage in bytes, and the part of that total that is needed
 // only for snapshots. The values are approximate while blocks are moving between layers.
 func (f *Files) Usage() (used, snapshots uint64, err error) {
-	names, err := f.fs.ReadDir(f.dir)
-	if err != nil {
-		return 0, 0, fmt.Errorf("replica %s: %w", f.dir, err)
-	}
-	for _, n := range names {
-		file, err := f.fs.Open(path.Join(f.dir, n), false)
-		if err != nil {
-			continue // deleted concurrently
-		}
-		bytes, err := file.Used()
-		if err = errors.Join(err, file.Close()); err != nil {
-			return 0, 0, fmt.Errorf("replica %s: %w", f.dir, err)
-		}
-		used += uint64(bytes)
+	if used, err = f.used(); err != nil {
+		return 0, 0, err
 	}
 	// Scan without the lock. Large files take a long time, and holding the lock would delay a
 	// snapshot and with it all writes.
@@ -41,6 +29,26 @@ func (f *Files) Usage() (used, snapshots uint64, err error) {
 		}
 	}
 	return used, min(snapshots, used), nil
+}
+
+// used returns the disk usage of all files, in bytes.
+func (f *Files) used() (total uint64, _ error) {
+	names, err := f.fs.ReadDir(f.dir)
+	if err != nil {
+		return 0, fmt.Errorf("replica %s: %w", f.dir, err)
+	}
+	for _, n := range names {
+		file, err := f.fs.Open(path.Join(f.dir, n), false)
+		if err != nil {
+			continue // deleted concurrently
+		}
+		bytes, err := file.Used()
+		if err = errors.Join(err, file.Close()); err != nil {
+			return 0, fmt.Errorf("replica %s: %w", f.dir, err)
+		}
+		total += uint64(bytes)
+	}
+	return total, nil
 }
 
 // shadowedBytes returns how many bytes in a range of layer l are hidden by blocks in a newer layer.

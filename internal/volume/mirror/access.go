@@ -38,14 +38,14 @@ const (
 
 // budget holds the limits that all connections from one server share.
 type budget struct {
-	memory *semaphore.Weighted
+	requests *replica.Budget
 	// Promises have their own turns, so that they never wait behind I/O.
-	requests, promises *pace.Turns
+	promises *pace.Turns
 }
 
 func (s *Store) budgetOf(serverID string) budget {
-	b, _ := s.budgets.LoadOrStore(serverID,
-		budget{semaphore.NewWeighted(confinedMemory), pace.NewTurns(turnTime), pace.NewTurns(turnTime)})
+	requests := &replica.Budget{Memory: semaphore.NewWeighted(confinedMemory), Turns: pace.NewTurns(turnTime)}
+	b, _ := s.budgets.LoadOrStore(serverID, budget{requests, pace.NewTurns(turnTime)})
 	return b.(budget)
 }
 
@@ -75,8 +75,7 @@ func (s *Store) Serve(ctx context.Context, nc net.Conn, peer Peer) error {
 		access.ServerID = peer.ServerID
 		if !peer.MayInspect {
 			access.Check = func(h wire.Header) error { return s.checkRequest(ctx, g.VolumeID, h) }
-			b := s.budgetOf(peer.ServerID)
-			access.Memory, access.Turns = b.memory, b.requests
+			access.Budget = s.budgetOf(peer.ServerID).requests
 		}
 		if access.ReadWrite {
 			watching.Go(func() {

@@ -430,7 +430,8 @@ func (c *Core) noteFull(o *op, p *peer) {
 	// snapshot is therefore delayed.
 	if s := c.take.snapshot; o.verb == wire.Prepare && s != nil {
 		c.notifyOnce(argonv1.Severity_SEVERITY_WARNING, "snapshot-delayed", fmt.Sprint(s.GetId()),
-			"snapshot %s is delayed: replica %d is out of space or at its layer limit; delete snapshots or free space on its server",
+			"snapshot %s is delayed: replica %d is out of space, at its layer limit or still reclaiming deleted snapshots; "+
+				"if that lasts, delete snapshots or free space on its server",
 			s.GetName(), p.id)
 		return
 	}

@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"golang.org/x/sync/semaphore"
-
-	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume/wire"
 )
 
@@ -24,12 +21,8 @@ type Access struct {
 	// Check returns an error if a request is not allowed. It may block, and need not be called for reads and writes.
 	// If Check is nil, every request is allowed.
 	Check func(wire.Header) error
-	// Memory limits the total size in bytes of the buffers for the peer's unanswered requests. All
-	// connections of a peer share this semaphore, whose capacity is at least volume.MaxRequest. Nil
-	// means no limit.
-	Memory *semaphore.Weighted
-	// Turns paces the peer's requests. All connections of a peer share it. It must be nil if Memory is.
-	Turns *pace.Turns
+	// Budget limits the peer's requests. Nil means no limit.
+	Budget *Budget
 }
 
 // Authorizer returns the access of a connection's peer, given its greeting. It is called once,

@@ -67,7 +67,11 @@ func (d *disk) connect(memory *semaphore.Weighted) primary {
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		_ = replica.Serve(d.t.Context(), theirs, d.store, func(_ context.Context, g wire.Greeting) (replica.Access, error) {
-			return replica.Access{Epoch: g.Epoch, ReadWrite: true, Memory: memory}, nil
+			access := replica.Access{Epoch: g.Epoch, ReadWrite: true}
+			if memory != nil {
+				access.Budget = &replica.Budget{Memory: memory, Turns: pace.NewTurns(time.Hour)}
+			}
+			return access, nil
 		})
 	})
 	d.t.Cleanup(func() { _ = ours.Close(); serving.Wait() })
@@ -156,9 +160,8 @@ func TestBufferedRequestsAreDroppedWithTheConnection(t *testing.T) {
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		_ = replica.Serve(t.Context(), theirs, store, func(_ context.Context, g wire.Greeting) (replica.Access, error) {
-			return replica.Access{
-				Epoch: g.Epoch, ReadWrite: true, Check: count, Memory: semaphore.NewWeighted(1 << 30), Turns: pace.NewTurns(time.Hour),
-			}, nil
+			budget := &replica.Budget{Memory: semaphore.NewWeighted(1 << 30), Turns: pace.NewTurns(time.Hour)}
+			return replica.Access{Epoch: g.Epoch, ReadWrite: true, Check: count, Budget: budget}, nil
 		})
 	})
 	primary{t, ours}.must(wire.Header{Verb: wire.Hello}, wire.Greeting{ClusterID: "c", VolumeID: "v", ReplicaID: 1, Epoch: 1}.Marshal())

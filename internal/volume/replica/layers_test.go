@@ -153,6 +153,41 @@ func TestTooManySnapshots(t *testing.T) {
 	}
 }
 
+// A hostile primary replaces a snapshot, and a tenant deletes the previous one.
+func TestSnapshotsWaitForCompaction(t *testing.T) {
+	for name, forget := range map[string]bool{"replaced": false, "deleted": true} {
+		t.Run(name, func(t *testing.T) {
+			d := newDisk(t)
+			s, r := d.openSession("v", 1), d.get("v")
+			size := r.Info().Size
+			var err error
+			for round := uint32(0); err == nil; round++ {
+				for off := int64(0); off < size; off += region {
+					d.must(s.WriteAt(bytes.Repeat([]byte{byte(round + 1)}, region), off, 1, false))
+				}
+				if !forget {
+					err = s.Snapshot(1, 2)
+				} else if err = s.Snapshot(round+1, 2); err == nil {
+					d.must(r.Forget(round))
+				}
+				if used, _, _ := r.Usage(); used > 5*uint64(size) {
+					t.Fatalf("the replica takes %d times the volume's size", used/uint64(size))
+				}
+			}
+			for _, err := range []error{err, s.PrepareSnapshot()} {
+				if !errors.Is(err, volume.ErrNoSpace) {
+					t.Errorf("got %v, want an error that the primary retries", err)
+				}
+			}
+			for r.Compactable() {
+				_, err := r.Compact(t.Context())
+				d.must(err)
+			}
+			d.must(s.Snapshot(1, 2))
+		})
+	}
+}
+
 // The space of deleted snapshots is reclaimed and the remaining data is unchanged.
 func TestSpaceIsReclaimed(t *testing.T) {
 	d := newDisk(t)

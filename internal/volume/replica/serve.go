@@ -11,11 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/cork"
-	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/readowner"
 	"github.com/argon-cluster/argon/internal/volume/wire"
@@ -69,8 +66,9 @@ func Serve(ctx context.Context, nc net.Conn, store Manager, authorize Authorizer
 	if err := c.hello(ctx, store, authorize); err != nil || c.session == nil {
 		return err
 	}
-	c.awaitMemory = func(n int64) error { return c.memory.Acquire(ctx, n) }
-	c.awaitTurn = func() (func(), error) { return c.turns.Await(ctx) }
+	if c.budget != nil {
+		c.reserve = func(h wire.Header) (func(), error) { return c.budget.reserve(ctx, h, c.flush) }
+	}
 	c.readOwner = readowner.New(c.revokeReadOwnership)
 	defer c.readOwner.Stop()
 	c.depth, c.started = volume.QueueDepth(), 1
@@ -95,12 +93,11 @@ type serverConn struct {
 	session     *Session
 	slots       chan struct{} // one per unanswered request
 	readOwner   *readowner.Watchdog
-	found       func(*Replica)               // called with the replica that the primary requested
-	checkAccess func(wire.Header) error      // see Access.Check
-	memory      *semaphore.Weighted          // see Access
-	awaitMemory func(n int64) error          // acquires n bytes from memory; fails when the connection's context is done
-	turns       *pace.Turns                  // see Access
-	awaitTurn   func() (end func(), _ error) // like awaitMemory, for turns
+	found       func(*Replica)          // called with the replica that the primary requested
+	checkAccess func(wire.Header) error // see Access.Check
+	budget      *Budget                 // see Access
+	// reserve is nil without a budget. It pauses the reading of the connection, and fails once that has ended.
+	reserve func(wire.Header) (release func(), _ error)
 
 	reading sync.Mutex // held by the read owner; guards in and err
 	in      *bufio.Reader
@@ -135,10 +132,8 @@ type job struct {
 	pool *sync.Pool
 	buf  *[]byte // pooled buffer that backs data
 	done bool
-	// reserved is the number of bytes that this request has reserved from the peer's memory budget.
-	reserved int64
-	// endTurn is set while the request has a turn.
-	endTurn func()
+	// reservation is set while the request holds a part of the peer's budget, and releases that part.
+	reservation func()
 }
 
 // These pools hold payload buffers. Most payloads are small.
@@ -244,7 +239,7 @@ func (c *serverConn) seal(ctx context.Context, store Manager, g wire.Greeting, j
 		session, info, err = r.AwaitSeal(ctx, g.Epoch, access.ServerID)
 	}
 	if access.ReadWrite {
-		c.session, c.checkAccess, c.memory, c.turns = session, access.Check, access.Memory, access.Turns
+		c.session, c.checkAccess, c.budget = session, access.Check, access.Budget
 	}
 	return info, err
 }
@@ -419,13 +414,15 @@ func (c *serverConn) next(j *job) error {
 		return err
 	}
 	j.done = false
-	if err := c.reserve(j); err != nil {
-		return err
+	if c.reserve != nil {
+		if j.reservation, err = c.reserve(j.head); err != nil {
+			return err
+		}
 	}
 	if n := j.head.Payload; n > 0 {
 		j.alloc(int(n))
 		if _, err = io.ReadFull(c.in, j.data); err != nil {
-			c.unreserve(j)
+			j.unreserve()
 		}
 	}
 	return err
@@ -483,7 +480,7 @@ func (c *serverConn) respond(j *job, more bool) {
 		c.check(c.send())
 	}
 	j.release()
-	c.unreserve(j)
+	j.unreserve()
 }
 
 // flush sends the buffered responses.

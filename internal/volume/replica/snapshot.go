@@ -11,11 +11,11 @@ import (
 
 // PrepareSnapshot durably creates the files that the next call to Snapshot needs, so that Snapshot
 // takes no longer than one small write. It returns volume.ErrNoSpace if the replica already has the
-// maximum number of layers. The caller can thus detect the layer limit before it pauses any I/O.
+// maximum number of layers, or if compaction is far behind. The caller can thus wait before it pauses any I/O.
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
-		if errors.Is(err, layer.ErrTooMany) {
+		if errors.Is(err, layer.ErrTooMany) || errors.Is(err, layer.ErrBacklog) {
 			return fmt.Errorf("prepare snapshot: %w: %w", volume.ErrNoSpace, err)
 		}
 		return r.classifyError("prepare snapshot", err)
@@ -37,6 +37,9 @@ func (s *Session) Snapshot(id uint32, generation uint64) error {
 		err := r.files.Snapshot(id, generation)
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("%w: %w", volume.ErrTooManySnapshots, err)
+		}
+		if errors.Is(err, layer.ErrBacklog) {
+			return fmt.Errorf("create snapshot %d: %w: %w", id, volume.ErrNoSpace, err)
 		}
 		return r.classifyError(fmt.Sprintf("create snapshot %d", id), err)
 	})
