@@ -14,8 +14,8 @@ import (
 const (
 	// roundLength is the time between two samples. Each round has its own faults, and ends without any.
 	roundLength = 2 * time.Minute
-	// maxGrowth is the factor by which a gauge may grow from the second third of a run to the last. The first third
-	// fills the caches and the logs.
+	// maxGrowth is the factor by which a gauge may grow between the middle and the last third of a run. The first
+	// third is ignored, because caches and logs are still filling.
 	maxGrowth = 1.15
 	startTime = "process_start_time_seconds"
 )

@@ -26,7 +26,7 @@ import (
 const (
 	// scrapeTimeout bounds the duration of one scrape.
 	scrapeTimeout = 8 * time.Second
-	// maxScrapes limits the scrapes in progress, including those that their clients have abandoned.
+	// maxScrapes limits concurrent scrapes. A scrape counts until it ends, even if its client has disconnected.
 	maxScrapes = 8
 )
 

@@ -141,7 +141,8 @@ func (u *Usage) reserveCheckpoints(st *catalog.State, m *catalogv1.Machine) {
 	}
 }
 
-// reserveSnapshots adds n times the bytes by which a machine's disks exceed their snapshots in a checkpoint, which may be nil.
+// reserveSnapshots reserves storage for n snapshots of each of a machine's disks. If a checkpoint c is given, the size
+// of the snapshot that it already has of a disk is deducted.
 func (u *Usage) reserveSnapshots(st *catalog.State, m *catalogv1.Machine, c *catalogv1.Checkpoint, n uint64) {
 	for _, id := range m.GetSpec().GetVolumeIds() {
 		v, taken := st.Volumes.Get(id), uint64(0)
@@ -229,7 +230,7 @@ func UsageChange(st, next *catalog.State, writes []catalog.Write) (before, after
 	}, after
 }
 
-// addExcess adds the amounts by which a exceeds b.
+// addExcess adds a - b to u, for each resource of which a has more than b.
 func (u *Usage) addExcess(a, b Usage) {
 	u.CPUs += excess(a.CPUs, b.CPUs)
 	u.MemoryBytes += excess(a.MemoryBytes, b.MemoryBytes)

@@ -25,7 +25,7 @@ type HTTP struct {
 
 	usage
 	counted sync.Map // net.Conn to peer ID
-	turns   sync.Map // peer ID to *pace.Turns
+	turns   pace.Callers
 }
 
 // origin describes where a request came from. Its pointers may be nil.
@@ -153,7 +153,7 @@ func servePending(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	defer h2conn.AfterResponse(r, o.request.Authenticated)
 	o.request.Charge(RequestBytes(r))
 	var err error
-	if o.endTurn, err = o.pending.pending.requests.turnsOf(o.pending.address).Await(r.Context()); err != nil {
+	if o.endTurn, err = o.pending.pending.requests.Await(r.Context(), o.pending.address, turnTime); err != nil {
 		refuse(w, r)
 		return
 	}
@@ -177,8 +177,7 @@ func (h *HTTP) serveLimited(next http.Handler, w http.ResponseWriter, r *http.Re
 		return
 	}
 	defer h2conn.AfterResponse(r, func() { h.bytes.Release(id, size) })
-	queue, _ := h.turns.LoadOrStore(id, pace.NewTurns(turnTime))
-	endTurn, err := queue.(*pace.Turns).Await(r.Context())
+	endTurn, err := h.turns.Await(r.Context(), id, turnTime)
 	if err != nil {
 		refuse(w, r)
 		return

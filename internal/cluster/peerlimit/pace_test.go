@@ -37,6 +37,49 @@ func TestOnlyUnauthenticatedRequestsArePacedByAddress(t *testing.T) {
 	}
 }
 
+func TestHandshakesTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pending := NewPending(1000)
+		var delivered, refused atomic.Int32
+		var readers sync.WaitGroup
+		connect := func(address string) *PendingConn {
+			conn := pending.Track(&fakeConn{address: address})
+			readers.Go(func() {
+				if _, err := conn.Read(make([]byte, 1)); err == nil {
+					delivered.Add(1)
+				} else {
+					refused.Add(1)
+				}
+			})
+			synctest.Wait()
+			return conn
+		}
+		expect := func(after string, wantDelivered, wantRefused int32) {
+			t.Helper()
+			if synctest.Wait(); delivered.Load() != wantDelivered || refused.Load() != wantRefused {
+				t.Errorf("after %s, %d reads have succeeded and %d failed", after, delivered.Load(), refused.Load())
+			}
+		}
+		const n = pace.Concurrency
+		var flood []*PendingConn
+		for range 3 * n {
+			flood = append(flood, connect("192.0.2.1"))
+		}
+		expect("a flood", n, 0)
+		connect("192.0.2.2")
+		expect("a connection from another address", n+1, 0)
+		_ = flood[2*n].Close()
+		expect("a waiting connection was closed", n+1, 1)
+		_ = flood[0].Close()
+		expect("a handshake was abandoned", n+1, 1)
+		flood[1].Authenticated()
+		expect("a peer has authenticated", n+2, 1)
+		time.Sleep(turnTime)
+		expect("a turn", 2*n+2, 1)
+		readers.Wait()
+	})
+}
+
 func TestBusyRequestsOfOneUserArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port := &HTTP{Limits: Limits{Requests: 1000, Bytes: 1 << 20}, Limited: noCertificate}

@@ -6,7 +6,12 @@ package peerlimit
 import (
 	"errors"
 	"sync"
+	"time"
 )
+
+// turnTime is the longest turn of an API request or a TLS handshake. Without a certificate or a valid token, each uses
+// all of it, so an address can start pace.Concurrency of them in that time.
+const turnTime = 200 * time.Millisecond
 
 // ErrExceeded is returned when a peer has reached one of its limits.
 var ErrExceeded = errors.New("the remote server's limit on connections, " +

@@ -2,10 +2,15 @@ package peerlimit
 
 import (
 	"container/list"
+	"context"
+	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
+
+	"github.com/argon-cluster/argon/internal/host/pace"
 )
 
 const (
@@ -23,6 +28,8 @@ const (
 	handshakeBytes, expansion = 4 << 10, 16
 	// maxUserConnections is the number of one user's connections that can stop counting as unauthenticated.
 	maxUserConnections = 256
+	// maxHandshakeWait is how long a connection waits for its turn.
+	maxHandshakeWait = 5 * time.Second
 )
 
 // Pending limits the unauthenticated connections across all ports of a server. Each connection
@@ -35,7 +42,8 @@ const (
 type Pending struct {
 	maxBytes int
 	users    Counter
-	requests *pacer
+	// These fields pace the work for each IP address.
+	requests, handshakes pace.Callers
 
 	mu        sync.Mutex
 	bytes     int
@@ -47,7 +55,7 @@ type Pending struct {
 
 // NewPending returns a Pending with capacity for the given number of idle connections.
 func NewPending(connections int) *Pending {
-	return &Pending{maxBytes: connections * ConnectionBytes, requests: newPacer(), byAddress: map[string]int{}}
+	return &Pending{maxBytes: connections * ConnectionBytes, byAddress: map[string]int{}}
 }
 
 // DefaultPending returns a limiter for unauthenticated connections that lets them use at most half
@@ -65,7 +73,8 @@ func DefaultPending() *Pending {
 func (p *Pending) Track(conn net.Conn) *PendingConn {
 	// Peers without an IP address are all counted under the empty string.
 	address, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-	c := &PendingConn{Conn: conn, pending: p, address: address}
+	c := &PendingConn{Conn: conn, pending: p, address: address, endTurn: func() {}}
+	c.counted, c.uncount = context.WithCancel(context.Background())
 	p.mu.Lock()
 	c.enqueue(&p.fair)
 	p.mu.Unlock()
@@ -96,9 +105,9 @@ type PendingConn struct {
 	net.Conn
 	pending *Pending
 	address string
-	// removed is set once the connection no longer counts against the limit on unauthenticated
-	// connections.
-	removed atomic.Bool
+	// counted is done once the connection no longer counts against the limit on unauthenticated connections.
+	counted context.Context
+	uncount context.CancelFunc
 	read    atomic.Int64
 
 	// These fields are guarded by pending.mu.
@@ -106,19 +115,44 @@ type PendingConn struct {
 	queue   *list.List
 	element *list.Element
 	// user is set while the connection counts toward that user's maxUserConnections.
-	user string
+	user    string
+	endTurn func()
 }
 
-// Read implements net.Conn. The bytes that it reads count against the memory limit for
-// unauthenticated connections.
+// Read implements net.Conn. The bytes that it reads count against the memory limit for unauthenticated connections.
+// The first ones wait for a turn.
 func (c *PendingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if !c.removed.Load() {
-		beyond := min(n, max(0, int(c.read.Add(int64(n)))-handshakeBytes))
-		c.Charge(n + beyond*(expansion-1))
+	if n == 0 || c.removed() {
+		return n, err
+	}
+	total := int(c.read.Add(int64(n)))
+	beyond := min(n, max(0, total-handshakeBytes))
+	c.Charge(n + beyond*(expansion-1))
+	if total == n {
+		if err := c.awaitTurn(); err != nil {
+			return 0, err
+		}
 	}
 	return n, err
 }
+
+// awaitTurn paces the TLS handshakes of each address, because a replayed ClientHello costs its sender almost nothing.
+// The turn ends early only if the peer authenticates.
+func (c *PendingConn) awaitTurn() error {
+	ctx, cancel := context.WithTimeout(c.counted, maxHandshakeWait)
+	defer cancel()
+	end, err := c.pending.handshakes.Await(ctx, c.address, turnTime)
+	if err != nil {
+		return fmt.Errorf("too many handshakes from %s: %w", c.address, err)
+	}
+	c.pending.mu.Lock()
+	defer c.pending.mu.Unlock()
+	c.endTurn = end
+	return nil
+}
+
+func (c *PendingConn) removed() bool { return c.counted.Err() != nil }
 
 // Close closes the connection and stops counting it against the limit on unauthenticated
 // connections.
@@ -139,22 +173,24 @@ func (c *PendingConn) Authenticated() {
 	c.pending.mu.Lock()
 	defer c.pending.mu.Unlock()
 	c.remove()
+	c.endTurn()
 }
 
 // authenticatedAs is like Authenticated, but has no effect while the user has maxUserConnections others.
 func (c *PendingConn) authenticatedAs(user string) {
 	c.pending.mu.Lock()
 	defer c.pending.mu.Unlock()
-	if !c.removed.Load() && c.pending.users.Acquire(user, 1, maxUserConnections) {
+	if !c.removed() && c.pending.users.Acquire(user, 1, maxUserConnections) {
 		c.user = user
 		c.remove()
+		c.endTurn()
 	}
 }
 
 // Charge counts n more bytes against the memory limit for unauthenticated connections. If the limit
 // is exceeded, Charge closes some connections, possibly including this one.
 func (c *PendingConn) Charge(n int) {
-	if n <= 0 || c.removed.Load() {
+	if n <= 0 || c.removed() {
 		return
 	}
 	for _, evicted := range c.charge(n) {
@@ -166,7 +202,7 @@ func (c *PendingConn) charge(n int) (evicted []*PendingConn) {
 	p := c.pending
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c.removed.Load() {
+	if c.removed() {
 		return nil
 	}
 	c.bytes += n
@@ -193,9 +229,10 @@ func (c *PendingConn) enqueue(queue *list.List) { c.queue, c.element = queue, qu
 
 // remove stops counting the connection. The caller holds pending.mu.
 func (c *PendingConn) remove() {
-	if c.removed.Swap(true) {
+	if c.removed() {
 		return
 	}
+	c.uncount()
 	p := c.pending
 	c.queue.Remove(c.element)
 	p.bytes -= c.bytes

@@ -37,7 +37,9 @@ func connect(p *Pending, n int, address func(i int) string) (conns []*fakeConn) 
 	handshake := make([]byte, 4096)
 	for i := range n {
 		c := &fakeConn{address: address(i)}
-		_, _ = p.Track(c).Read(handshake)
+		tracked := p.Track(c)
+		_, _ = tracked.Read(handshake)
+		tracked.endTurn()
 		conns = append(conns, c)
 	}
 	return conns

@@ -14,7 +14,7 @@ import (
 // Concurrency is the number of turns that one caller can have at once.
 const Concurrency = 32
 
-// Turns holds the turns of one caller. A nil Turns never makes a request wait. It is safe for concurrent use.
+// Turns holds the turns of one caller. It is safe for concurrent use.
 type Turns struct {
 	taken  chan struct{}
 	length time.Duration
@@ -27,10 +27,10 @@ func NewTurns(length time.Duration) *Turns {
 }
 
 // Await waits for a turn, in the order of arrival, or until ctx is done. Calling end ends the turn early.
-func (t *Turns) Await(ctx context.Context) (end func(), _ error) {
-	if t == nil {
-		return func() {}, nil
-	}
+func (t *Turns) Await(ctx context.Context) (end func(), _ error) { return t.await(ctx, func() {}) }
+
+// await calls ended when the turn has ended, unless it returns an error.
+func (t *Turns) await(ctx context.Context, ended func()) (end func(), _ error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -44,7 +44,10 @@ func (t *Turns) Await(ctx context.Context) (end func(), _ error) {
 		// those wait that the network has woken. Yielding sends this request to the end of that queue.
 		runtime.Gosched()
 	}
-	leave := sync.OnceFunc(func() { <-t.taken })
+	leave := sync.OnceFunc(func() {
+		<-t.taken
+		ended()
+	})
 	timer := time.AfterFunc(t.length, leave)
 	return func() {
 		timer.Stop()
@@ -53,4 +56,42 @@ func (t *Turns) Await(ctx context.Context) (end func(), _ error) {
 }
 
 // AllTaken reports whether Await would wait.
-func (t *Turns) AllTaken() bool { return t != nil && len(t.taken) == cap(t.taken) }
+func (t *Turns) AllTaken() bool { return len(t.taken) == cap(t.taken) }
+
+// Callers holds the turns of any number of callers. It remembers a caller only while that caller has a turn or waits
+// for one. The zero value is ready to use, and is safe for concurrent use.
+type Callers struct {
+	mu     sync.Mutex
+	active map[string]*caller
+}
+
+type caller struct {
+	*Turns
+	requests int
+}
+
+// Await is like [Turns.Await], for the named caller. All calls must pass the same length.
+func (c *Callers) Await(ctx context.Context, name string, length time.Duration) (end func(), err error) {
+	leave := func() { c.count(name, length, -1) }
+	if end, err = c.count(name, length, 1).await(ctx, leave); err != nil {
+		leave()
+	}
+	return end, err
+}
+
+// count adds n to the number of a caller's requests.
+func (c *Callers) count(name string, length time.Duration, n int) *Turns {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.active == nil {
+		c.active = map[string]*caller{}
+	}
+	if c.active[name] == nil {
+		c.active[name] = &caller{Turns: NewTurns(length)}
+	}
+	entry := c.active[name]
+	if entry.requests += n; entry.requests == 0 {
+		delete(c.active, name)
+	}
+	return entry.Turns
+}

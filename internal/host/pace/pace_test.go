@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -36,4 +37,25 @@ func TestBusyCallerDoesNotStarveOtherGoroutines(t *testing.T) {
 			t.Fatalf("%d requests have overtaken a runnable goroutine", n)
 		}
 	}
+}
+
+func TestCallersAreForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var callers Callers
+		end, _ := callers.Await(t.Context(), "ends its turn", time.Hour)
+		end()
+		for range Concurrency {
+			_, _ = callers.Await(t.Context(), "overruns its turns", time.Minute)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := callers.Await(ctx, "overruns its turns", time.Minute); err == nil {
+			t.Error("a caller got a turn too many")
+		}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if len(callers.active) != 0 {
+			t.Errorf("still remembered: %v", callers.active)
+		}
+	})
 }

@@ -96,8 +96,8 @@ func (k *creator) mountImage(dir string, ns *os.File) error {
 	if err := bind(k.spec.Root, imageDir, 0, ns); err != nil {
 		return err
 	}
-	// The layer is discarded with the container, so it need not be synced to disk. Without file handles for it, the
-	// client of a share cannot forge one that leads into the file server's own container.
+	// The layer is discarded with the container, so it need not be synced to disk (volatile). With nfs_export=off, an
+	// NFS client cannot forge a file handle for the root file system of a file server's container.
 	const options = "volatile,nfs_export=off,lowerdir=" + imageDir + ",upperdir=" + upperDir + ",workdir=" + workDir
 	if err := unix.Mount("overlay", runc.Root, "overlay", unix.MS_NODEV, options); err != nil {
 		return fmt.Errorf("mount image overlay: %w", err)
