@@ -371,9 +371,13 @@ func sentByHypervisor() exprs {
 func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Network) error {
 	forward := filterChain(c, t, "ways", nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	out := natChain(c, t, "out", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
+	forward.add(dropSimultaneousOpen())
 	// Bridged traffic also passes through this chain on hosts with br_netfilter enabled.
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))
+	}
+	for _, dhcp := range matchDHCP() { // Firewall rules do not apply to DHCP, so it must not leave its network.
+		forward.add(join(from(bridges), dhcp, drop))
 	}
 	led, err := floatingIPForwardRules(c, t, networks)
 	forward.add(led...)
@@ -385,7 +389,7 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 		}
 		for _, p := range subnets(n, t) {
 			if n.NAT {
-				out.add(join(source(p), not(to(bridges)), []expr.Any{&expr.Masq{}}))
+				out.add(masquerade(join(source(p), not(to(bridges))))...)
 			}
 		}
 	}

@@ -134,11 +134,7 @@ func verdict(j compiledRule) exprs {
 // acceptNonInitial returns rules that accept the packets that do not start a flow. These are non-IP
 // traffic, packets that are recognizable as replies, and DHCP.
 func acceptNonInitial() []exprs {
-	const (
-		synAck, syn    = 0x12, 0x02
-		ping, ping6    = 8, 128
-		client, server = 68, 67 // DHCP ports
-	)
+	const ping, ping6 = 8, 128
 	list := []exprs{
 		join(not(etherType(ip4)), not(etherType(ip6)), accept),
 		// Accept all fragments except the first. If the firewall drops the first fragment, the
@@ -148,12 +144,26 @@ func acceptNonInitial() []exprs {
 		join(etherType(ip6), protocol(tcp), fragment6(), exprs{equals([]byte{0, 8})}, drop),
 		join(etherType(ip4), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
 		join(etherType(ip6), fragment6(), not(exprs{equals([]byte{0, 0})}), accept),
-		join(protocol(tcp), masked(transportHeader, 13, []byte{synAck}), not(exprs{equals([]byte{syn})}), accept),
+		join(protocol(tcp), not(opensConnection()), accept),
 		join(protocol(icmp), not(icmpType(ping)), accept),
 		join(protocol(icmp6), not(icmpType(ping6)), accept),
 	}
-	for _, ports := range [][2]uint16{{client, server}, {server, client}, {546, 547}, {547, 546}} {
-		list = append(list, join(protocol(udp), sourcePort(ports[0]), port(ports[1]), accept))
+	for _, dhcp := range matchDHCP() {
+		list = append(list, join(dhcp, accept))
+	}
+	return list
+}
+
+// opensConnection matches a SYN without ACK. The caller must already have matched TCP.
+func opensConnection() exprs {
+	const flags, synAck, syn = 13, 0x12, 0x02
+	return append(masked(transportHeader, flags, []byte{synAck}), equals([]byte{syn}))
+}
+
+// matchDHCP returns a match for each direction of DHCPv4 and DHCPv6.
+func matchDHCP() (list []exprs) {
+	for _, ports := range [][2]uint16{{68, 67}, {67, 68}, {546, 547}, {547, 546}} {
+		list = append(list, join(protocol(udp), sourcePort(ports[0]), port(ports[1])))
 	}
 	return list
 }

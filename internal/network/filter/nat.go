@@ -68,7 +68,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
 			if len(n.FloatingIPs) > 0 {
-				back.add(join(source(p), to(n.Bridge()+"\x00"), redirected(), exprs{&expr.Masq{}}))
+				back.add(masquerade(join(source(p), to(n.Bridge()+"\x00"), redirected()))...)
 			}
 		}
 	}

@@ -28,6 +28,10 @@ const Prefix = "argon"
 // Port is the UDP port of the VXLAN tunnels between servers.
 const Port = 7444
 
+// NAT gives the outbound flows of workloads source ports from these up to 65535. No UDP port in its range can be
+// published. The range for TCP is wider, because each closed connection holds its port for two minutes.
+const FirstNATPortTCP, FirstNATPortUDP = 32768, 61000
+
 // MTU is the default MTU of machine networks. It leaves enough headroom for tunnel overhead, even over
 // IPv6, on 1500-byte links and on the links of most cloud providers.
 const MTU = 1400

@@ -2,6 +2,7 @@ package machines
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -118,6 +119,9 @@ func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	if p.GetUdp() {
 		if port := p.GetClusterPort(); port >= layout.Port && port <= layout.InnerPort {
 			return "networks"
+		}
+		if p.GetClusterPort() >= layout.FirstNATPortUDP {
+			return fmt.Sprintf("NAT, like all UDP ports from %d", layout.FirstNATPortUDP)
 		}
 		return ""
 	}
