@@ -163,8 +163,14 @@ func TestMemberCannotUseVolumeOfFormerBus(t *testing.T) {
 	const mounts = `[{"name": "old", "path": "/d"}]`
 	editor.fails("message bus", "CreateApp", `{"name": "x", "spec": {"template": {"container": {"imageId": "app"}}, "volumes": %s}}`, mounts)
 	editor.fails("message bus", "CreateMachine", `{"name": "m", "stopped": true, "spec": {"volumeIds": ["old"]}}`)
+	w.updateVolume("old", func(v *catalogv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED }) // Attaching now leaves it unchanged.
+	editor.fails("message bus", "CreateMachine", `{"name": "m", "stopped": true, "spec": {"volumeIds": ["old"]}}`)
 	editor.fails("message bus", "CloneVolume", `{"name": "old", "clone": "copy"}`)
 	editor.fails("message bus", "ExportVolume", `{"volume": "old", "format": "raw"}`)
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "rescue"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{catalog.Named(&w.view.State().Volumes, "old").GetMeta().GetId()}},
+	}))
+	editor.fails("message bus", "ExportMachine", `{"name": "rescue", "format": "raw"}`)
 }
 
 func TestEachLogCountsTowardTheBudget(t *testing.T) {

@@ -211,6 +211,8 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 		return "an admin's app in the host network"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
+	case slices.ContainsFunc(spec.GetVolumeIds(), func(id string) bool { return Reserved(st, st.Volumes.Get(id)) != "" }):
+		return "a machine with the volume of a message bus"
 	}
 	return ""
 }

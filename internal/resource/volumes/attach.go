@@ -6,7 +6,10 @@ import (
 	"errors"
 	"sync"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/resource"
 )
@@ -16,6 +19,13 @@ type UseFunc = func(context.Context, resource.Connection) error
 
 // WhileAttached attaches a volume to this server for the duration of use.
 func WhileAttached(ctx context.Context, env *resource.Env, volume *argonv1.Meta, use UseFunc) error {
+	st, err := env.CurrentState(ctx)
+	if err != nil {
+		return err
+	}
+	if err := checkMayAccess(ctx, st, st.Volumes.Get(volume.GetId())); err != nil {
+		return err
+	}
 	c, err := env.Volumes.Connect(ctx, volume.GetId())
 	if err != nil {
 		return resource.Errorf(resource.ReasonInUse, "connect %s to this server: %w", subject(volume), err)
@@ -37,6 +47,15 @@ func WhileAttached(ctx context.Context, env *resource.Env, volume *argonv1.Meta,
 			subject(volume), cmp.Or(c.Err(), errors.New("the server is stopping")))
 	}
 	return err
+}
+
+// checkMayAccess returns an error if the caller may not read or write the data of a volume in its project. Such calls
+// change no record, so admission does not cover them.
+func checkMayAccess(ctx context.Context, st *catalog.State, v *catalogv1.Volume) error {
+	if what := tenancy.Reserved(st, v); what != "" && !resource.IsClusterAdmin(ctx, st) {
+		return resource.Errorf(resource.ReasonNotAllowed, "%s: only a cluster admin may access %s", subject(v.GetMeta()), what)
+	}
+	return nil
 }
 
 // whileWritable is like WhileAttached for a client that may write, so servers no longer trust the volume's file system.

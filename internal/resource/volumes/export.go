@@ -13,7 +13,6 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
@@ -42,8 +41,8 @@ func (s Service) ExportVolume(ctx context.Context, req *argonv1.ExportVolumeRequ
 	if err != nil {
 		return err
 	}
-	if tenancy.HoldsMessages(st, catalog.Named(&st.Volumes, req.GetVolume())) && !resource.IsClusterAdmin(ctx, st) {
-		return resource.Errorf(resource.ReasonNotAllowed, "only a cluster admin may export the volume of a message bus")
+	if err := checkMayAccess(ctx, st, catalog.Named(&st.Volumes, req.GetVolume())); err != nil {
+		return err
 	}
 	if !slices.Contains([]string{formatRaw, formatQCOW2, formatStream}, req.GetFormat()) {
 		return resource.Invalidf("volume %s: invalid format %q (want raw, qcow2 or stream)", req.GetVolume(), req.GetFormat())
