@@ -59,6 +59,15 @@ func (st *State) ProjectByKey(key string) *catalogv1.Project {
 	return p
 }
 
+// ProjectIdentity returns a text that no other project has, not even a later one with the same name. It suits whatever
+// outlives a project outside the catalog. Like the key, it is empty for the default project.
+func (st *State) ProjectIdentity(key string) string {
+	if key == "" {
+		return ""
+	}
+	return key + "@" + st.ProjectByKey(key).GetMeta().GetId()
+}
+
 // Named returns the record with the given name, or nil if there is none. It looks in the project
 // that was selected with State.In.
 func Named[T any](r *Records[T], name string) T { return NamedIn(r, r.project, name) }

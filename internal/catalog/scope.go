@@ -140,6 +140,8 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	c.addLeases(record.StandbyServer(m))
 	if m.GetInstanceOf() == nil {
 		c.startOrder(m.GetMeta().GetProject())
+	} else {
+		c.projectOf(m)
 	}
 	for _, n := range m.GetSpec().GetNetworks() {
 		c.network(n.GetNetworkId())
@@ -149,8 +151,9 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	}
 	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
 		c.links[anyApp] = struct{}{}
-		for id := range c.st.Apps.All() {
+		for id, app := range c.st.Apps.All() {
 			c.add(KindApp, id)
+			c.projectOf(app)
 		}
 	}
 	if m.GetSpec().GetContainer().GetExport() != nil {
@@ -179,6 +182,13 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	if id := m.GetRun().GetResume().GetCheckpointId(); id != "" {
 		c.add(KindCheckpoint, id)
 		c.checkpoint(c.st.Checkpoints.Get(id))
+	}
+}
+
+// projectOf adds the project of an app or an instance, for State.ProjectIdentity.
+func (c serverScope) projectOf(r record.Named) {
+	if key := r.GetMeta().GetProject(); key != "" {
+		c.add(KindProject, c.st.ProjectByKey(key).GetMeta().GetId())
 	}
 }
 

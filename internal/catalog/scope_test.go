@@ -397,6 +397,26 @@ func TestBusNeedsApps(t *testing.T) {
 	}
 }
 
+// An instance's server and the bus's server must agree on its NATS account.
+func TestAppsBringTheirProject(t *testing.T) {
+	st := NewState()
+	meta := func(id string) *argonv1.Meta { return &argonv1.Meta{Id: id, Name: id, Project: "corp"} }
+	st.Projects.Put("P", &catalogv1.Project{Meta: &argonv1.Meta{Id: "P", Name: "corp"}})
+	st.Apps.Put("web", &catalogv1.App{Meta: meta("web")})
+	st.Machines.Put("web-1", &catalogv1.Machine{
+		Meta: meta("web-1"), InstanceOf: &argonv1.InstanceOf{AppId: "web"}, Assignment: &catalogv1.Assignment{ServerId: "s1"},
+	})
+	st.Machines.Put("b", &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "b"}, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
+		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &catalogv1.Assignment{ServerId: "s2"},
+	})
+	for server, want := range map[string]extent{"s1": extentFull, "s2": extentFull, "s3": extentNone} {
+		if got := computeScope(st, server, nil).extent(Ref{KindProject, "P"}, st.Projects.Get("P")); got != want {
+			t.Errorf("%s receives the project with the extent %d, want %d", server, got, want)
+		}
+	}
+}
+
 // Only a server that serves routes gets their certificates. Any other gets the routes to its own workloads.
 func TestRouteScope(t *testing.T) {
 	st := NewState()

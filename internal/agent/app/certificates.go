@@ -69,7 +69,7 @@ func (s *Services) caFor(instanceID string) (*credential.CA, credential.Owner, e
 	if err != nil {
 		return nil, credential.Owner{}, fmt.Errorf("load app CA: %w", err)
 	}
-	if seed, err = credential.ProjectSeed(seed, c.GetMeta().GetProject()); err != nil {
+	if seed, err = credential.ProjectSeed(seed, st.ProjectIdentity(c.GetMeta().GetProject())); err != nil {
 		return nil, credential.Owner{}, fmt.Errorf("derive the app CA of the project: %w", err)
 	}
 	ca, err := credential.Derive(seed, st.Cluster.GetId())

@@ -79,7 +79,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return containerdriver.Service{}, err
 	}
-	client := bus.Client{InstanceID: instanceID, Account: appplan.Account(c.GetMeta().GetProject(), who.App, c.GetSpec().GetContainer())}
+	client := bus.Client{InstanceID: instanceID, Account: appplan.Account(st, c)}
 	sockets := map[string]func(context.Context, net.Listener) error{
 		services.SocketName: func(ctx context.Context, l net.Listener) error { return s.clusterServices.Serve(ctx, l, who) },
 		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return s.messages.Serve(ctx, l, client) },

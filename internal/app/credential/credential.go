@@ -61,7 +61,8 @@ func Seed(key []byte) ([]byte, error) {
 }
 
 // ProjectSeed returns the seed of a project's app CA. Each project has its own CA, because apps in
-// different projects can have the same name. The default project uses the cluster's seed.
+// different projects can have the same name. project is a catalog.State.ProjectIdentity. The default project uses
+// the cluster's seed.
 func ProjectSeed(seed []byte, project string) ([]byte, error) {
 	if project == "" {
 		return seed, nil

@@ -376,10 +376,14 @@ func assignAddresses(st *catalog.State, m *catalogv1.Machine, i *argonv1.Network
 	return nil
 }
 
-// Account returns the NATS account of an app's instances: the messaging group if set, and otherwise
-// the app's name. Apps in different projects never share an account.
-func Account(project, app string, c *argonv1.Container) string {
-	return record.Qualify(project, cmp.Or(c.GetMessagingGroup(), app))
+// Account returns the NATS account of an app's instance: the messaging group if set, and otherwise the app's name.
+// Apps in different projects never share an account.
+func Account(st *catalog.State, instance *catalogv1.Machine) string {
+	return account(st, instance.GetMeta().GetProject(), instance.GetInstanceOf().GetApp(), instance.GetSpec())
+}
+
+func account(st *catalog.State, project, app string, spec *argonv1.MachineSpec) string {
+	return record.Qualify(st.ProjectIdentity(project), cmp.Or(spec.GetContainer().GetMessagingGroup(), app))
 }
 
 // Accounts returns the NATS accounts of all apps. It includes accounts that are still used by old
@@ -391,7 +395,7 @@ func Accounts(st *catalog.State) (list []string) {
 			specs = append(specs, app.GetHistory()[n-1].GetSpec())
 		}
 		for _, s := range specs {
-			list = append(list, Account(app.GetMeta().GetProject(), app.GetMeta().GetName(), s.GetTemplate().GetContainer()))
+			list = append(list, account(st, app.GetMeta().GetProject(), app.GetMeta().GetName(), s.GetTemplate()))
 		}
 	}
 	slices.Sort(list)

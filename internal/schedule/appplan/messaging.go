@@ -15,7 +15,7 @@ func AccountOn(st *catalog.State, instanceID, serverID string) string {
 	if m.GetInstanceOf() == nil || m.GetAssignment().GetServerId() != serverID {
 		return ""
 	}
-	return Account(m.GetMeta().GetProject(), m.GetInstanceOf().GetApp(), m.GetSpec().GetContainer())
+	return Account(st, m)
 }
 
 // GroupMembers returns the sorted names of the other apps in the given app's messaging group. An
