@@ -150,7 +150,8 @@ func primary(was, is, next *catalogv1.Volume) {
 			continue
 		}
 		if !record.Taken(s) {
-			s.State, s.Generation, s.SizeBytes, s.Created = to.State, to.Generation, min(to.SizeBytes, next.SizeBytes), to.Created
+			s.State, s.SizeBytes, s.Created = to.State, min(to.SizeBytes, next.SizeBytes), to.Created
+			s.Generation = min(to.Generation, next.Generation) // Incremental backups would miss the writes below a higher one.
 		}
 		s.ReplicaIds = to.ReplicaIds
 	}

@@ -134,7 +134,7 @@ func (j *job) writeBackup(ctx context.Context) (*argonv1.Backup, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.Sequence, b.Time, b.AdminOnly = sequence, c.time(j.Now()), c.AdminOnly(c.state)
+	b.Sequence, b.Time, b.AdminOnly = sequence, c.time(j.spec.GetMeta().GetCreated().AsTime(), j.Now()), c.AdminOnly(c.state)
 	b.Consistency, b.ConsistencyDetail = c.consistency.level, c.consistency.detail
 	if b.Items, err = j.newUploader(w).upload(ctx, c, definition.GetImages()); err != nil {
 		return nil, err

@@ -68,12 +68,16 @@ type capture struct {
 	redefined bool
 }
 
-// time returns the time of the earliest snapshot, or now if there is none.
-func (c *capture) time(now time.Time) *timestamppb.Timestamp {
+// time returns the time of the earliest snapshot, or now if there is none. A volume's primary reports that time, and
+// retention would replace an old backup with a backdated one. The result is therefore not before the job's request.
+func (c *capture) time(requested, now time.Time) *timestamppb.Timestamp {
 	for _, s := range c.snapshots {
 		if taken := s.GetCreated().AsTime(); taken.Before(now) {
 			now = taken
 		}
+	}
+	if now.Before(requested) {
+		now = requested
 	}
 	return timestamppb.New(now)
 }

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -138,5 +140,16 @@ func TestBackupReleasesSlotsWhileItWaitsForItsSubject(t *testing.T) {
 				t.Errorf("got %v after %d calls, want %v after %d", got, calls, tc.want, tc.calls)
 			}
 		})
+	}
+}
+
+func TestPrimaryCannotBackdateABackup(t *testing.T) {
+	requested := time.Date(2027, 1, 8, 2, 0, 0, 0, time.UTC)
+	now, honest := requested.Add(time.Minute), requested.Add(time.Second)
+	for reported, want := range map[time.Time]time.Time{honest: honest, requested.AddDate(0, -1, 0): requested, now.Add(time.Hour): now} {
+		c := capture{snapshots: []snapshot{{Snapshot: &argonv1.Snapshot{Created: timestamppb.New(reported)}}}}
+		if got := c.time(requested, now).AsTime(); !got.Equal(want) {
+			t.Errorf("a snapshot of %v dates the backup %v, want %v", reported, got, want)
+		}
 	}
 }
