@@ -311,6 +311,7 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	host := filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter)
 	host.add(
+		dropInvalidOpen(),
 		join(not(from(bridges)), accept),
 		join(established(), accept),
 		join(protocol(icmp), accept),
@@ -376,8 +377,8 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))
 	}
-	for _, dhcp := range matchDHCP() { // Firewall rules do not apply to DHCP, so it must not leave its network.
-		forward.add(join(from(bridges), dhcp, drop))
+	for _, dhcp := range matchDHCP() { // Firewall rules do not apply to DHCP, so it must not be routed.
+		forward.add(join(from(bridges), dhcp, drop), join(to(bridges), dhcp, drop))
 	}
 	led, err := floatingIPForwardRules(c, t, networks)
 	forward.add(led...)

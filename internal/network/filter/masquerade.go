@@ -15,24 +15,37 @@ import (
 
 // masquerade returns the rules that give the matching flows an address of the server as their source.
 func masquerade(match exprs) []exprs {
-	from := func(first uint16) exprs {
+	from := func(first uint16, random bool) exprs {
 		return exprs{
 			&expr.Immediate{Register: 1, Data: binaryutil.BigEndian.PutUint16(first)},
 			&expr.Immediate{Register: 2, Data: binaryutil.BigEndian.PutUint16(math.MaxUint16)},
-			&expr.Masq{ToPorts: true, RegProtoMin: 1, RegProtoMax: 2},
+			&expr.Masq{ToPorts: true, FullyRandom: random, RegProtoMin: 1, RegProtoMax: 2},
 		}
 	}
 	return []exprs{
-		join(match, protocol(tcp), from(layout.FirstNATPortTCP)),
-		join(match, protocol(udp), from(layout.FirstNATPortUDP)),
+		// The server may listen on a TCP port in this range, so the workload must not choose one.
+		join(match, protocol(tcp), from(layout.FirstNATPortTCP, true)),
+		join(match, protocol(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.,
 		join(match, exprs{&expr.Masq{}}),
 	}
 }
 
-// dropSimultaneousOpen returns a rule that keeps a client's SYN from answering a masqueraded flow. The server may
-// listen on a TCP port in the range of NAT.
+// A workload can still get a given TCP port by chance. A client's SYN then matches the workload's flow, and conntrack
+// either treats it as a reply or finds it invalid. The next two rules drop it in both cases, so that the client never
+// sends data.
+
+// dropSimultaneousOpen returns a rule for the forward hook.
 func dropSimultaneousOpen() exprs {
 	const sourceNAT, reply = 1 << 4, 1 // IPS_SRC_NAT and IP_CT_DIR_REPLY
 	isReply := exprs{&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION}, equals([]byte{reply})}
 	return join(protocol(tcp), opensConnection(), conntrackBits(expr.CtKeySTATUS, sourceNAT), isReply, drop)
+}
+
+// dropInvalidOpen returns a rule for the input hook.
+func dropInvalidOpen() exprs {
+	inRange := exprs{
+		destinationPort.load(1),
+		&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: binaryutil.BigEndian.PutUint16(layout.FirstNATPortTCP)},
+	}
+	return join(protocol(tcp), inRange, opensConnection(), conntrackBits(expr.CtKeySTATE, expr.CtStateBitINVALID), drop)
 }

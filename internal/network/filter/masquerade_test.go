@@ -4,9 +4,13 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os"
+	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/vishvananda/netlink"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -47,41 +51,87 @@ func TestMachineCannotShadowAUDPPort(t *testing.T) {
 	}
 }
 
+// The server listens on the port that NAT has chosen for the machine's flow.
 func TestMachineCannotShadowATCPPort(t *testing.T) {
-	for _, port := range []int{443, layout.FirstNATPortTCP} {
+	client := &net.TCPAddr{IP: net.ParseIP(externalAddress), Port: 5000}
+	connect := func(h *networktest.Host, from *net.TCPAddr, to string, within time.Duration) (conn net.Conn, err error) {
+		err = h.Try(func() (err error) {
+			conn, err = (&net.Dialer{LocalAddr: from, Timeout: within}).DialContext(t.Context(), "tcp", to)
+			return err
+		})
+		return conn, err
+	}
+	for state, ignored := range map[string]string{"opening": "syn", "established": "0x0"} {
 		w := newTestbed(t)
 		w.apply()
-		// An RST would end the machine's flow.
-		nft(t, w.outside, "table ip t { chain in { type filter hook input priority 0; tcp flags == syn drop; }; }")
-		service, client := &net.TCPAddr{IP: net.ParseIP("192.0.2.1"), Port: port}, &net.TCPAddr{IP: net.ParseIP(externalAddress), Port: 5000}
-		listen(t, w.server, service.String())
-		planted := w.outside.Capture("eth0", []byte{192, 0, 2, 1, 192, 0, 2, 9}) // the addresses of an IP header
-		intercepted := w.machine.Capture("eth0", []byte{192, 0, 2, 9, 10, 7, 0, 2})
-		connect := func(h *networktest.Host, from *net.TCPAddr, to net.Addr, within time.Duration) error {
-			return h.Try(func() error {
-				conn, err := (&net.Dialer{LocalAddr: from, Timeout: within}).DialContext(t.Context(), "tcp", to.String())
-				if err == nil {
-					err = conn.Close()
-				}
-				return err
-			})
-		}
+		nft(t, w.outside, "table ip t { chain out { type filter hook output priority 0; tcp flags & rst == rst drop; }; "+
+			"chain in { type filter hook input priority 0; tcp flags == "+ignored+" drop; }; }")
+		var ln net.Listener
+		w.outside.Do(func() (err error) {
+			ln, err = net.Listen("tcp", client.String())
+			return err
+		})
 		var hostile sync.WaitGroup
 		t.Cleanup(hostile.Wait)
-		hostile.Go(func() { _ = connect(w.machine, &net.TCPAddr{Port: port}, client, timeout) })
-		for deadline := time.Now().Add(timeout); !planted(); time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal("the machine's SYN was dropped")
+		hostile.Go(func() {
+			if conn, err := connect(w.machine, &net.TCPAddr{Port: 443}, client.String(), timeout); err == nil {
+				t.Cleanup(func() { _ = conn.Close() })
+			}
+		})
+		if state == "established" {
+			hostile.Wait()
+		}
+		port := awaitNATPort(t, w.server)
+		_ = ln.Close() // The client forgets the connection, and its RST is dropped.
+		service := netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), port).String()
+		listen(t, w.server, service)
+		if _, err := connect(w.outside, client, service, blockedTimeout); port < layout.FirstNATPortTCP || !os.IsTimeout(err) {
+			t.Errorf("%s flow: a client's connection to port %d ended with %v, want a timeout", state, port, err)
+		}
+	}
+}
+
+// awaitNATPort returns the source port of the first TCP flow that a host has translated.
+func awaitNATPort(t *testing.T, h *networktest.Host) uint16 {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		var flows []*netlink.ConntrackFlow
+		h.Do(func() (err error) {
+			flows, err = netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_V4)
+			return err
+		})
+		for _, f := range flows {
+			if f.Forward.Protocol == tcp {
+				return f.Reverse.DstPort
 			}
 		}
-		if port >= layout.FirstNATPortTCP {
-			_ = connect(w.outside, client, service, blockedTimeout)
-		} else if err := connect(w.outside, client, service, timeout); err != nil {
-			t.Errorf("port %d: %v", port, err)
-		}
-		if intercepted() {
-			t.Errorf("port %d: the client's packets went to the machine", port)
-		}
+	}
+	t.Fatal("the machine's SYN was dropped")
+	return 0
+}
+
+func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
+	w := newTestbed(t)
+	w.network.Underlay = layout.Underlay{Addresses: []netip.Addr{netip.MustParseAddr(externalAddress)}}
+	w.apply()
+	report := func(destination string) (heard func() bool) {
+		quoted := slices.Concat(make([]byte, 16), netip.MustParseAddr(destination).AsSlice(), []byte("forged"))
+		heard = w.server.Capture(w.network.Bridge(), quoted)
+		w.machine.Do(func() error {
+			conn, err := net.Dial("ip4:icmp", "10.7.0.1")
+			if err == nil {
+				_, err = conn.Write(slices.Concat([]byte{3, 4, 0, 0, 0, 0, 2, 40}, quoted))
+				err = errors.Join(err, conn.Close())
+			}
+			return err
+		})
+		return heard
+	}
+	forged, honest := report(externalAddress), report(webAddress)
+	for deadline := time.Now().Add(timeout); !honest() && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if forged() || !honest() {
+		t.Errorf("the server got an error about another server: %v; about the machine: %v", forged(), honest())
 	}
 }
 

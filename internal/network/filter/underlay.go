@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -18,15 +19,28 @@ const vxlans = layout.Prefix + "v"
 // closeClusterPorts drops TCP segments from workloads to the cluster ports, on which servers listen
 // for each other and for administrators. The rule filters at the workload's device, so it covers
 // both overlay and bridged networks. It also runs before NAT replaces the source address with this
-// server's address.
+// server's address. It also keeps workloads from lowering the path MTU between servers.
 func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
 	toCluster, err := matchEndpoints(c, t, "cluster", u.Addresses, u.Ports)
 	r := bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting)
 	r.add(join(not(from(taps)), accept))
-	for _, match := range toCluster {
+	for _, match := range slices.Concat(toCluster, matchErrorsAbout(t, "cluster")) {
 		r.add(join(match, drop))
 	}
 	return err
+}
+
+// matchErrorsAbout returns one match for each IP version, for the ICMP errors that would lower the path MTU to an
+// address in the sets of addressSets. The error quotes the header of the packet that was too large.
+func matchErrorsAbout(t *nftables.Table, name string) []exprs {
+	const unreachable, packetTooBig, quoted = 3, 2, 8
+	about := func(v ipVersion, suffix string) exprs {
+		return packetField{transportHeader, quoted + v.destination, v.size}.inSet(&nftables.Set{Table: t, Name: name + suffix})
+	}
+	return []exprs{
+		join(etherType(ip4), protocol(icmp), icmpType(unreachable), about(ipv4, "4")),
+		join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig), about(ipv6, "6")),
+	}
 }
 
 // closeStoragePorts drops the TCP segments that this server would route from a workload to an external Ceph cluster.
