@@ -57,7 +57,7 @@ func TestConcurrentAdmissions(t *testing.T) {
 			}
 		})
 	}
-	for _, address := range []string{"", "0.0.0.0", "::", "224.0.0.1", "a b", "a/b", "-a", "s1:7440", "fe80::1%eth0"} {
+	for _, address := range []string{"", "0.0.0.0", "::", "224.0.0.1", "a b", "a/b", "-a", "s1:7440", "fe80::1%eth0", "fd61:7267:6f6e::1"} {
 		if err := ask(a.token(time.Hour), "y", address); err == nil || !strings.Contains(err.Error(), "--address") {
 			t.Errorf("address %q: %v", address, err)
 		}
@@ -65,6 +65,28 @@ func TestConcurrentAdmissions(t *testing.T) {
 	for _, address := range []string{w.prefix + "204", "fd00::1", "s5", "s5.example.org"} {
 		if !record.ValidAddress(address) {
 			t.Errorf("address %q was rejected", address)
+		}
+	}
+}
+
+// Workloads cannot connect to a cluster port at the address of any server, and a joining server chooses its address.
+func TestOnlyATrustedServerAddsAClusterPort(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t)
+	a := w.first()
+	for i, step := range []struct {
+		role     argonv1.Role
+		admitted bool
+	}{{record.RoleCompute, false}, {record.RoleVote, true}, {record.RoleCompute, true}} {
+		_, request, err := pki.NewRequest()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = a.member.Admission.Admit(t.Context(), &argonv1.AdmitRequest{Token: a.token(time.Hour, step.role), CertificateRequest: request, Server: &argonv1.Server{
+			Meta: &argonv1.Meta{Name: fmt.Sprint("n", i)}, Roles: record.AllRoles(), Address: fmt.Sprint(w.prefix, 210+i), ApiPort: 443, DataPort: 7441, PeerPort: 7442, EtcdPort: 7443,
+		}})
+		if (err == nil) != step.admitted {
+			t.Errorf("step %d, with the role %v: %v", i, step.role, err)
 		}
 	}
 }

@@ -9,12 +9,16 @@ import (
 // hostName matches a DNS name that can be used in a URL. It does not match wildcards.
 var hostName = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
 
+// TunnelPrefix holds the addresses that servers use inside the WireGuard tunnel. A server cannot have one as its address,
+// because packets for it would loop.
+var TunnelPrefix = netip.MustParsePrefix("fd61:7267:6f6e::/48")
+
 // ValidAddress reports whether address is a valid server address: a unicast IP address, or a host
 // name outside argon.internal. Names in that domain are reserved, because certificates use them to
 // identify the holder's role.
 func ValidAddress(address string) bool {
 	if ip, err := netip.ParseAddr(address); err == nil {
-		return ip.Zone() == "" && !ip.Unmap().IsUnspecified() && !ip.Unmap().IsMulticast()
+		return ip.Zone() == "" && !ip.Unmap().IsUnspecified() && !ip.Unmap().IsMulticast() && !TunnelPrefix.Contains(ip)
 	}
 	return hostName.MatchString(address) && !strings.HasSuffix("."+strings.ToLower(address), ".argon.internal")
 }

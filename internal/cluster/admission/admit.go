@@ -19,6 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
+	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // Admitter manages join tokens and admits servers to the cluster. It is safe for concurrent use.
@@ -114,6 +115,10 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	}
 	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
 		return nil, err
+	}
+	if port := layout.NewPort(server, append(slices.Clip(servers), former)); port != 0 && record.Confined(server) {
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			fmt.Errorf("a server without the vote role cannot use port %d: use the default ports, or those of another server", port))
 	}
 	ip := c.GetSettings().GetConsoleIp()
 	if ip != "" && (record.SameAddress(ip, server.GetAddress()) || record.SameAddress(ip, server.GetDataAddress())) {

@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // This file holds the specifics of encrypted networks. Their traffic between servers passes through
@@ -40,7 +41,7 @@ const (
 )
 
 // Inner is the IPv6 prefix of the addresses that servers use inside the WireGuard tunnel.
-var Inner = netip.MustParsePrefix("fd61:7267:6f6e::/48")
+var Inner = record.TunnelPrefix
 
 // Peer is another server that shares an encrypted network with this one.
 type Peer struct {
