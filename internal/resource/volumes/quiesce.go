@@ -138,6 +138,9 @@ func (fr *Freezer) FreezeLocal(ctx context.Context, env *resource.Env, m *catalo
 	return holdFreeze(limited, cancel, func(ctx context.Context) { <-ctx.Done() }, thaw), nil
 }
 
+// answerTimeout bounds the wait for another server to freeze a guest.
+const answerTimeout = time.Minute
+
 // freezeRemote asks the machine's server to freeze the guest. Notice of a remote thaw may arrive
 // late, so the time limit is also enforced locally, starting before the request is sent.
 func (fr *Freezer) freezeRemote(ctx context.Context, env *resource.Env, m *catalogv1.Machine) (freeze, error) {
@@ -147,6 +150,7 @@ func (fr *Freezer) freezeRemote(ctx context.Context, env *resource.Env, m *catal
 	}
 	asked := time.Now()
 	ctx, cancel := context.WithCancel(resource.Pin(ctx, catalog.KindMachine, m.GetMeta()))
+	defer time.AfterFunc(answerTimeout, cancel).Stop()
 	stream, err := machines.QuiesceMachine(ctx, &argonv1.QuiesceMachineRequest{Name: m.GetMeta().GetName()})
 	if err != nil {
 		cancel()

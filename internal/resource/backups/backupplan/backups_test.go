@@ -95,6 +95,17 @@ func TestAssign(t *testing.T) {
 	expect(t, Assign(st, at(2)), commit, "db@b#2 second@b#2")
 }
 
+func TestConfinedServerCannotHoldAllSlots(t *testing.T) {
+	st := testState()
+	resourcetest.Demote(st, "c")
+	st.Servers.Get("c").Roles = []argonv1.Role{record.RoleStore}
+	for _, v := range [][2]string{{"slow1", "c"}, {"slow2", "c"}, {"other", "b"}} {
+		resourcetest.PutVolume(st, v[0], "a", v[1])
+		putJob(st, v[0], record.JobQueued)
+	}
+	expect(t, Assign(st, at(2)), func(j *argonv1.BackupJob) string { return j.GetSubject().GetName() }, "slow1 other")
+}
+
 func TestJobWaitsForRetryWithoutSlots(t *testing.T) {
 	st := testState()
 	putJob(st, "broken", record.JobQueued).Ended = timestamppb.New(at(2))

@@ -3,6 +3,7 @@ package backupplan
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -181,31 +182,65 @@ type slot struct {
 	limit int
 }
 
-func slotsOf(st *catalog.State, j *argonv1.BackupJob) []slot {
+// slotsOf yields the slots that a job needs. Those that are expensive to find come last.
+func slotsOf(st *catalog.State, j *argonv1.BackupJob) iter.Seq[slot] {
 	// The backups of one subject must not overlap, because their hooks would.
 	subject, pool := slot{"subject " + record.FormatSubject(j.GetSubject()), 1}, fmt.Sprint(j.GetType(), " ", j.GetTarget())
 	switch {
 	case j.GetCancelRequested(), j.GetDryRun():
-		return nil
+		return slices.Values([]slot{})
 	case j.GetType() == record.JobVerify, j.GetType() == record.JobPrune:
-		return []slot{{pool, 1}}
+		return slices.Values([]slot{{pool, 1}})
 	case j.GetType() != record.JobBackup: // A restore never waits.
-		return nil
+		return slices.Values([]slot{})
 	case j.GetRestricted():
-		return []slot{subject, {pool + " " + j.GetSubject().GetProject(), tenantJobs}}
+		return slices.Values([]slot{subject, {pool + " " + j.GetSubject().GetProject(), tenantJobs}})
 	}
 	limit := max(1, int(catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()))
-	if project := j.GetSubject().GetProject(); project != "" { // The slow hooks of one tenant must not take all slots.
-		return []slot{subject, {pool, limit}, {pool + " share of " + project, (limit + 1) / 2}}
+	// Neither the slow hooks of one tenant nor the slow answers of one confined server may take all slots.
+	shareOf := func(owner string) slot { return slot{pool + " share of " + owner, (limit + 1) / 2} }
+	return func(yield func(slot) bool) {
+		project := j.GetSubject().GetProject()
+		if !yield(subject) || !yield(slot{pool, limit}) || project != "" && !yield(shareOf(project)) {
+			return
+		}
+		for _, id := range confinedServersOf(st, j) {
+			if !yield(shareOf("server " + id)) {
+				return
+			}
+		}
 	}
-	return []slot{subject, {pool, limit}}
+}
+
+// confinedServersOf returns the confined servers that a backup job may have to wait for.
+func confinedServersOf(st *catalog.State, j *argonv1.BackupJob) (ids []string) {
+	w, _ := Find(st, j.GetSubject())
+	ids = append(ids, w.Machine.GetAssignment().GetServerId())
+	for m := range st.InstancesOf(w.App.GetMeta().GetId()) {
+		ids = append(ids, m.GetAssignment().GetServerId())
+	}
+	for _, v := range w.Volumes {
+		ids = append(ids, v.GetAttachment().GetServerId())
+		for _, r := range v.GetReplicas() {
+			ids = append(ids, r.GetServerId())
+		}
+	}
+	ids = slices.DeleteFunc(ids, func(id string) bool { return !st.Servers.Has(id) || !record.Confined(st.Servers.Get(id)) })
+	return slices.Compact(slices.Sorted(slices.Values(ids)))
 }
 
 // Assign returns updated records for the queued jobs that can start, and for the running jobs that need
 // another server.
 func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 	taken, load := map[slot]int{}, map[string]int{}
-	full := func(s slot) bool { return taken[s] >= s.limit }
+	anyFull := func(slots iter.Seq[slot]) bool {
+		for s := range slots {
+			if taken[s] >= s.limit {
+				return true
+			}
+		}
+		return false
+	}
 	jobs := Jobs(st)
 	for _, state := range []argonv1.BackupJobState{record.JobRunning, record.JobQueued} {
 		for _, j := range jobs {
@@ -213,10 +248,10 @@ func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 				continue
 			}
 			slots := slotsOf(st, j)
-			if state == record.JobQueued && (awaitsRetry(j, now) || slices.ContainsFunc(slots, full)) {
+			if state == record.JobQueued && (awaitsRetry(j, now) || anyFull(slots)) {
 				continue
 			}
-			for _, s := range slots {
+			for s := range slots {
 				taken[s]++
 			}
 			if !mayRunJobs(st, st.Servers.Get(j.GetServerId())) {
