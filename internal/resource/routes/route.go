@@ -34,6 +34,7 @@ var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,252}$`)
 func Kind() standard.Kind {
 	return standard.Rules[*catalogv1.Route, *argonv1.Route]{
 		CheckName: checkName, Check: checkGrant, Default: normalize, Validate: validate, Plan: plan, Show: show,
+		Delete: func(ctx context.Context, w standard.Write, r *catalogv1.Route) error { return checkGrant(ctx, w, r, r) },
 	}
 }
 
@@ -49,10 +50,12 @@ func checkGrant(ctx context.Context, w standard.Write, old, r *catalogv1.Route) 
 	if resource.IsClusterAdmin(ctx, w.State) {
 		return nil
 	}
-	project, host := w.State.Project(), r.GetSpec().GetHost()
-	if !w.State.MayRoute(project, host) {
-		return resource.Errorf(resource.ReasonNotAllowed, "a cluster admin has not granted a domain with the host %.253q to project %s",
-			host, record.ProjectName(project)).Suggest(resource.Remedy(resource.ActionList, catalog.KindDomain, ""))
+	project := w.State.Project()
+	for _, host := range []string{r.GetSpec().GetHost(), cmp.Or(old, r).GetSpec().GetHost()} {
+		if !w.State.MayRoute(project, host) {
+			return resource.Errorf(resource.ReasonNotAllowed, "a cluster admin has not granted a domain with the host %.253q to project %s",
+				host, record.ProjectName(project)).Suggest(resource.Remedy(resource.ActionList, catalog.KindDomain, ""))
+		}
 	}
 	if old == nil && len(slices.Collect(w.State.Routes.InProject())) >= maxRoutes {
 		return resource.Errorf(resource.ReasonTooMany, "project %s: only a cluster admin may create more than %d routes",
