@@ -535,16 +535,14 @@ func TestBusVolumeStaysReserved(t *testing.T) {
 	app.Spec.Volumes = []*argonv1.AppVolume{{Name: "data-{instance}", Path: "/data", SizeBytes: gib}}
 	bus := proto.CloneOf(app)
 	bus.Spec.Template.Container.Bus = true
-	for name, history := range map[string][]*catalogv1.App{"created": {bus}, "adopted": {app, bus}} {
+	for name, history := range map[string][]*catalogv1.App{"an app after a bus": {bus, app}, "a bus after an app": {app, bus}} {
 		r := newAppCluster(t, proto.CloneOf(history[0]), "a")
-		for _, next := range append(history[1:], app) {
-			r.advance(time.Second)
-			r.Machines.Delete(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())
-			r.Apps.Put(app.GetMeta().GetId(), proto.CloneOf(next))
-		}
+		r.advance(time.Second)
+		r.Machines.Delete(catalog.Named(&r.Machines, "web-1").GetMeta().GetId())
+		r.Apps.Put(app.GetMeta().GetId(), proto.CloneOf(history[1]))
 		r.advance(time.Second)
 		if problem := r.Apps.Get(app.GetMeta().GetId()).GetProblem(); r.Machines.Len() > 0 || !strings.Contains(problem, "message bus") {
-			t.Errorf("%s: another app has %d instances and the problem %q", name, r.Machines.Len(), problem)
+			t.Errorf("%s has %d instances and the problem %q", name, r.Machines.Len(), problem)
 		}
 	}
 }

@@ -36,11 +36,7 @@ func (p *Planner) provisionVolumes(app *catalogv1.App, m *catalogv1.Machine) (Ac
 				p.discardVolumes(a)
 				return Action{}, err
 			}
-			old = proto.CloneOf(old)
-			if app.GetSpec().GetTemplate().GetContainer().GetBus() {
-				tenancy.MarkMessages(old)
-			}
-			a.Put = append(a.Put, old)
+			a.Put = append(a.Put, proto.CloneOf(old))
 			continue
 		}
 		if home := p.localHome(app, place.Number); home != "" {

@@ -23,12 +23,14 @@ import (
 // look at the resulting records and not at the request, so they cover every operation that can
 // produce such a record: create, set, clone, import, roll back and apply.
 
-// restrict marks a machine or an app that is created by a caller who is not a cluster admin.
+// restrict marks a machine, an app or an image that is created by a caller who is not a cluster admin.
 func restrict(r catalog.Record) {
 	switch r := r.(type) {
 	case *catalogv1.Machine:
 		r.Restricted = true
 	case *catalogv1.App:
+		r.Restricted = true
+	case *catalogv1.Image:
 		r.Restricted = true
 	}
 }
@@ -62,7 +64,7 @@ func admit(st *catalog.State, txn *catalog.Txn, admin bool) error {
 		return NotFound(catalog.KindProject, st.Project())
 	}
 	for _, w := range writes {
-		if err := checkReferences(next, w); err != nil {
+		if err := cmp.Or(checkReferences(next, w), checkImageOrigin(next, w)); err != nil {
 			return err
 		}
 		if err := CheckEncrypted(next, project, w.New); err != nil && !w.Deleted && !w.Old.ProtoReflect().IsValid() {
@@ -210,6 +212,22 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 		return NotFound(catalog.KindImage, i.GetMeta().GetId())
 	}
 	return nil
+}
+
+// checkImageOrigin keeps a member's image from gaining the privileges of a reserved app. A cluster admin who asks for
+// a name, a tag or a URL cannot tell that a member has put another image there.
+func checkImageOrigin(next *catalog.State, w catalog.Write) error {
+	app, isApp := w.New.(*catalogv1.App)
+	if !isApp || w.Deleted {
+		return nil
+	}
+	imageOf := func(r catalog.Record) string { return tenancy.SpecOf(r).GetContainer().GetImageId() }
+	i, what := next.Images.Get(imageOf(app)), tenancy.Reserved(next, app)
+	if !i.GetRestricted() || what == "" || imageOf(w.Old) == imageOf(app) && tenancy.Reserved(next, w.Old) != "" {
+		return nil
+	}
+	return Errorf(ReasonNotAllowed, "%s: %s cannot run image %s, which a member of the project has added: "+
+		"pull or import the image yourself, under a new name", Object{w.Kind, app.GetMeta().GetName()}, what, i.GetMeta().GetName())
 }
 
 // admitUUID keeps system UUIDs unique in a project.

@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
+	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -171,6 +172,23 @@ func TestMemberCannotUseVolumeOfFormerBus(t *testing.T) {
 		Meta: &argonv1.Meta{Id: "M", Name: "rescue"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{catalog.Named(&w.view.State().Volumes, "old").GetMeta().GetId()}},
 	}))
 	editor.fails("message bus", "ExportMachine", `{"name": "rescue", "format": "raw"}`)
+}
+
+func TestMemberCannotSupplyAReservedApp(t *testing.T) {
+	w := newTenants(t)
+	editor, admin := w.member("editor", authz.Editor, "shop"), w.root.in("shop")
+	w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{
+		Meta: &argonv1.Meta{Name: "planted", Project: "shop"}, SourceFormat: string(image.App), Restricted: true,
+	}))
+	admin.ok("CreateSecret", `{"name": "config", "spec": {"value": "eA=="}}`)
+	const agent = `{"name": "agent", "spec": {"volumes": [{"name": "state", "path": "/s", "sizeBytes": 1073741824}], "template": {"container":
+		{"imageId": %q, "devices": [{"hostPath": "/dev/fuse"}], "secrets": [{"name": "config"}]}}}}`
+	admin.fails("a member of the project has added", "CreateApp", agent, "planted")
+	admin.ok("CreateApp", agent, "app")
+	editor.fails("a secret of an app with devices", "UpdateSecret", `{"name": "config", "spec": {"value": "eQ=="}, "updateMask": "spec"}`)
+	editor.fails("a volume of an app with devices", "CreateVolume", `{"name": "state", "sizeBytes": 1073741824}`)
+	w.root.ok("GrantRole", `{"user": "editor", "binding": {"role": %d, "project": "default"}}`, authz.Editor)
+	editor.in("default").fails("message bus", "CreateVolume", `{"name": "bus-default", "labels": {"bus-data": ""}, "sizeBytes": 1073741824}`)
 }
 
 func TestEachLogCountsTowardTheBudget(t *testing.T) {

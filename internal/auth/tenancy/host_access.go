@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
@@ -196,9 +197,14 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 			}
 		}
 	case *catalogv1.Volume:
-		if HoldsMessages(st, r) || HoldsMessages(st, st.Volumes.Get(r.GetBase().GetVolumeId())) {
+		if revealsMessages(st, r) {
 			return "the volume of a message bus"
 		}
+		return inputOfReserved(st, r, "a volume", appplan.Reserves)
+	case *catalogv1.Secret:
+		return inputOfReserved(st, r, "a secret", func(_ *catalog.State, app *catalogv1.App, name string) bool {
+			return slices.ContainsFunc(SpecOf(app).GetContainer().GetSecrets(), func(s *argonv1.SecretRef) bool { return s.GetName() == name })
+		})
 	}
 	switch spec := SpecOf(r); {
 	case spec.GetContainer().GetBus():
@@ -211,15 +217,32 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 		return "an admin's app in the host network"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
-	case slices.ContainsFunc(spec.GetVolumeIds(), func(id string) bool { return Reserved(st, st.Volumes.Get(id)) != "" }):
+	case slices.ContainsFunc(spec.GetVolumeIds(), func(id string) bool { return revealsMessages(st, st.Volumes.Get(id)) }):
 		return "a machine with the volume of a message bus"
 	}
 	return ""
 }
 
+// inputOfReserved describes a record that a reserved app uses, or returns "". Whoever controls the app's files or
+// its environment can run programs in it.
+func inputOfReserved(st *catalog.State, r record.Named, noun string, uses func(*catalog.State, *catalogv1.App, string) bool) string {
+	st = st.InProjectOf(r)
+	for app := range st.Apps.InProject() {
+		if what := Reserved(st, app); what != "" && uses(st, app, r.GetMeta().GetName()) {
+			return noun + " of " + what
+		}
+	}
+	return ""
+}
+
+// revealsMessages reports whether a volume belongs to a message bus, or is a clone of one that does.
+func revealsMessages(st *catalog.State, v *catalogv1.Volume) bool {
+	return HoldsMessages(st, v) || HoldsMessages(st, st.Volumes.Get(v.GetBase().GetVolumeId()))
+}
+
 // HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
 func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
-	if v.GetMeta().GetLabels()[labelMessages] != "" {
+	if _, marked := v.GetMeta().GetLabels()[labelMessages]; marked {
 		return true
 	}
 	for m := range st.MachinesOf(v.GetMeta().GetId()) {
@@ -239,13 +262,17 @@ func MarkMessages(v *catalogv1.Volume) {
 	v.Meta.Labels = labels
 }
 
-// CheckMount returns an error if an app would get the messages of other projects by mounting a volume. Members of its
-// project can run commands in any app but a bus, even if a cluster admin has created it.
+// CheckMount returns an error if an app may not start to use an existing volume. The members of its project can run
+// commands in any app that is not reserved, and only a bus keeps the messages of all projects from them.
 func CheckMount(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) error {
-	if what := Reserved(st, v); what != "" && !SpecOf(app).GetContainer().GetBus() {
-		return fmt.Errorf("volume %s is %s: choose another volume", v.GetMeta().GetName(), what)
+	isBus, what := SpecOf(app).GetContainer().GetBus(), Reserved(st, v)
+	switch {
+	case isBus && !HoldsMessages(st, v): // A member may have prepared it.
+		what = "not the volume of a message bus"
+	case isBus, what == "", Reserved(st, app) != "" && !revealsMessages(st, v):
+		return nil
 	}
-	return nil
+	return fmt.Errorf("volume %s is %s: choose another volume", v.GetMeta().GetName(), what)
 }
 
 // Grantee is a machine or an app.

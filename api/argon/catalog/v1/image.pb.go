@@ -59,6 +59,8 @@ type Image struct {
 	Automatic bool `protobuf:"varint,20,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// When an automatic image lost its last user. Unset while the image is in use.
 	UnusedSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=unused_since,json=unusedSince,proto3" json:"unused_since,omitempty"`
+	// The image was created by a caller who is not a cluster admin, and who chose its name, tags and source.
+	Restricted bool `protobuf:"varint,22,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// Always unset in the catalog. The write path derives it from the other fields.
 	Spec          *v1.ImageSpec `protobuf:"bytes,50,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -200,6 +202,13 @@ func (x *Image) GetUnusedSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Image) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
+}
+
 func (x *Image) GetSpec() *v1.ImageSpec {
 	if x != nil {
 		return x.Spec
@@ -211,7 +220,7 @@ var File_argon_catalog_v1_image_proto protoreflect.FileDescriptor
 
 const file_argon_catalog_v1_image_proto_rawDesc = "" +
 	"\n" +
-	"\x1cargon/catalog/v1/image.proto\x12\x10argon.catalog.v1\x1a\x14argon/v1/image.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf2\x04\n" +
+	"\x1cargon/catalog/v1/image.proto\x12\x10argon.catalog.v1\x1a\x14argon/v1/image.proto\x1a\x13argon/v1/meta.proto\x1a\x15argon/v1/server.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x92\x05\n" +
 	"\x05Image\x12\"\n" +
 	"\x04meta\x18\x01 \x01(\v2\x0e.argon.v1.MetaR\x04meta\x12\x1d\n" +
 	"\n" +
@@ -228,7 +237,10 @@ const file_argon_catalog_v1_image_proto_rawDesc = "" +
 	"\x04tags\x18\x12 \x03(\tR\x04tags\x12#\n" +
 	"\rsource_digest\x18\x13 \x01(\tR\fsourceDigest\x12\x1c\n" +
 	"\tautomatic\x18\x14 \x01(\bR\tautomatic\x12=\n" +
-	"\funused_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vunusedSince\x12'\n" +
+	"\funused_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vunusedSince\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x16 \x01(\bR\n" +
+	"restricted\x12'\n" +
 	"\x04spec\x182 \x01(\v2\x13.argon.v1.ImageSpecR\x04specB?Z=github.com/argon-cluster/argon/api/argon/catalog/v1;catalogv1b\x06proto3"
 
 var (
