@@ -240,6 +240,7 @@ func (p *Planner) volumeFor(app *catalogv1.App, want *argonv1.AppVolume, place a
 	v.Meta.Id, v.Meta.Project, v.Meta.Created = catalog.NewID(), app.GetMeta().GetProject(), timestamppb.New(p.now)
 	if labels := appplan.ImageVolumeLabels(app); appplan.IsImageVolume(want) && len(labels) <= resource.MaxLabels {
 		v.Meta.Labels = labels
+		delete(labels, tenancy.LabelMessages) // Any editor can label an app.
 	}
 	if app.GetSpec().GetTemplate().GetContainer().GetBus() { // The bus volume holds the messages of all apps.
 		tenancy.MarkMessages(v)

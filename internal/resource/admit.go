@@ -214,8 +214,8 @@ func checkReferences(next *catalog.State, w catalog.Write) error {
 	return nil
 }
 
-// checkImageOrigin keeps a member's image from gaining the privileges of a reserved app. A cluster admin who asks for
-// a name, a tag or a URL cannot tell that a member has put another image there.
+// checkImageOrigin keeps a member's image from gaining the privileges of a reserved app. A member can make any
+// name, tag or URL resolve to that image.
 func checkImageOrigin(next *catalog.State, w catalog.Write) error {
 	app, isApp := w.New.(*catalogv1.App)
 	if !isApp || w.Deleted {

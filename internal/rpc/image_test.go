@@ -38,20 +38,20 @@ func TestImageThatMayBeRecorded(t *testing.T) {
 		return err == nil
 	}
 	first, late, twice := catalog.NewID(), catalog.NewID(), catalog.NewID()
-	w.must(images.RecordImage(t.Context(), &slow, first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first)))
+	w.must(images.RecordImage(t.Context(), &slow, first, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(first), false))
 	w.etcd.Freeze("slow")
-	err = images.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late))
+	err = images.RecordImage(t.Context(), &slow, late, &argonv1.ImportImageRequest_Header{Name: "late"}, staged(late), false)
 	wantError(t, err, connect.CodeUnavailable, "")
 	if !isHere(late) {
 		t.Error("data of a possibly recorded image was deleted")
 	}
 	w.etcd.Thaw("slow")
 
-	err = images.RecordImage(t.Context(), w.env, twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice))
+	err = images.RecordImage(t.Context(), w.env, twice, &argonv1.ImportImageRequest_Header{Name: "first"}, staged(twice), false)
 	wantError(t, err, connect.CodeAlreadyExists, "first")
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := images.RecordImage(gone, w.env, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice)); !errors.Is(err, context.Canceled) {
+	if err := images.RecordImage(gone, w.env, twice, &argonv1.ImportImageRequest_Header{Name: "gone"}, staged(twice), false); !errors.Is(err, context.Canceled) {
 		t.Errorf("RecordImage with a canceled context: %v", err)
 	}
 	if isHere(twice) {

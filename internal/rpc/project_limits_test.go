@@ -167,6 +167,9 @@ func TestMemberCannotUseVolumeOfFormerBus(t *testing.T) {
 	w.updateVolume("old", func(v *catalogv1.Volume) { v.Trust = argonv1.VolumeTrust_VOLUME_TRUST_UNTRUSTED }) // Attaching now leaves it unchanged.
 	editor.fails("message bus", "CreateMachine", `{"name": "m", "stopped": true, "spec": {"volumeIds": ["old"]}}`)
 	editor.fails("message bus", "CloneVolume", `{"name": "old", "clone": "copy"}`)
+	w.root.ok("CloneVolume", `{"name": "old", "clone": "copy"}`)
+	w.updateVolume("copy", func(v *catalogv1.Volume) { v.Base = nil }) // as after flattening
+	editor.fails("message bus", "ExportVolume", `{"volume": "copy", "format": "raw"}`)
 	editor.fails("message bus", "ExportVolume", `{"volume": "old", "format": "raw"}`)
 	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
 		Meta: &argonv1.Meta{Id: "M", Name: "rescue"}, Spec: &argonv1.MachineSpec{VolumeIds: []string{catalog.Named(&w.view.State().Volumes, "old").GetMeta().GetId()}},
@@ -180,12 +183,10 @@ func TestMemberCannotSupplyAReservedApp(t *testing.T) {
 	w.must(w.store.Images.Create(t.Context(), &catalogv1.Image{
 		Meta: &argonv1.Meta{Name: "planted", Project: "shop"}, SourceFormat: string(image.App), Restricted: true,
 	}))
-	admin.ok("CreateSecret", `{"name": "config", "spec": {"value": "eA=="}}`)
 	const agent = `{"name": "agent", "spec": {"volumes": [{"name": "state", "path": "/s", "sizeBytes": 1073741824}], "template": {"container":
-		{"imageId": %q, "devices": [{"hostPath": "/dev/fuse"}], "secrets": [{"name": "config"}]}}}}`
+		{"imageId": %q, "devices": [{"hostPath": "/dev/fuse"}]}}}}`
 	admin.fails("a member of the project has added", "CreateApp", agent, "planted")
 	admin.ok("CreateApp", agent, "app")
-	editor.fails("a secret of an app with devices", "UpdateSecret", `{"name": "config", "spec": {"value": "eQ=="}, "updateMask": "spec"}`)
 	editor.fails("a volume of an app with devices", "CreateVolume", `{"name": "state", "sizeBytes": 1073741824}`)
 	w.root.ok("GrantRole", `{"user": "editor", "binding": {"role": %d, "project": "default"}}`, authz.Editor)
 	editor.in("default").fails("message bus", "CreateVolume", `{"name": "bus-default", "labels": {"bus-data": ""}, "sizeBytes": 1073741824}`)

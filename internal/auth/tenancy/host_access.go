@@ -1,6 +1,7 @@
 package tenancy
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -197,14 +198,7 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 			}
 		}
 	case *catalogv1.Volume:
-		if revealsMessages(st, r) {
-			return "the volume of a message bus"
-		}
-		return inputOfReserved(st, r, "a volume", appplan.Reserves)
-	case *catalogv1.Secret:
-		return inputOfReserved(st, r, "a secret", func(_ *catalog.State, app *catalogv1.App, name string) bool {
-			return slices.ContainsFunc(SpecOf(app).GetContainer().GetSecrets(), func(s *argonv1.SecretRef) bool { return s.GetName() == name })
-		})
+		return cmp.Or(reservedData(st, r), reservedData(st, st.Volumes.Get(r.GetBase().GetVolumeId())))
 	}
 	switch spec := SpecOf(r); {
 	case spec.GetContainer().GetBus():
@@ -217,32 +211,33 @@ func Reserved(st *catalog.State, r catalog.Record) string {
 		return "an admin's app in the host network"
 	case record.ServerMount(spec) != nil:
 		return "a server's mount of a share"
-	case slices.ContainsFunc(spec.GetVolumeIds(), func(id string) bool { return revealsMessages(st, st.Volumes.Get(id)) }):
+	case slices.ContainsFunc(spec.GetVolumeIds(), func(id string) bool { return HoldsMessages(st, st.Volumes.Get(id)) }):
 		return "a machine with the volume of a message bus"
 	}
 	return ""
 }
 
-// inputOfReserved describes a record that a reserved app uses, or returns "". Whoever controls the app's files or
-// its environment can run programs in it.
-func inputOfReserved(st *catalog.State, r record.Named, noun string, uses func(*catalog.State, *catalogv1.App, string) bool) string {
-	st = st.InProjectOf(r)
+// reservedData is like Reserved for a volume, which may be nil, but ignores its base. An app can run programs from its
+// volumes, and keep keys there.
+func reservedData(st *catalog.State, v *catalogv1.Volume) string {
+	if v == nil {
+		return ""
+	}
+	if HoldsMessages(st, v) {
+		return "the volume of a message bus"
+	}
+	st = st.InProjectOf(v)
 	for app := range st.Apps.InProject() {
-		if what := Reserved(st, app); what != "" && uses(st, app, r.GetMeta().GetName()) {
-			return noun + " of " + what
+		if what := Reserved(st, app); what != "" && appplan.Reserves(st, app, v.GetMeta().GetName()) {
+			return "a volume of " + what
 		}
 	}
 	return ""
 }
 
-// revealsMessages reports whether a volume belongs to a message bus, or is a clone of one that does.
-func revealsMessages(st *catalog.State, v *catalogv1.Volume) bool {
-	return HoldsMessages(st, v) || HoldsMessages(st, st.Volumes.Get(v.GetBase().GetVolumeId()))
-}
-
 // HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
 func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
-	if _, marked := v.GetMeta().GetLabels()[labelMessages]; marked {
+	if _, marked := v.GetMeta().GetLabels()[LabelMessages]; marked {
 		return true
 	}
 	for m := range st.MachinesOf(v.GetMeta().GetId()) {
@@ -251,13 +246,13 @@ func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
 	return false
 }
 
-// labelMessages marks a volume for HoldsMessages. Like any change to such a volume, setting or removing
+// LabelMessages marks a volume for HoldsMessages. Like any change to such a volume, setting or removing
 // the label requires a cluster admin.
-const labelMessages = "bus-data"
+const LabelMessages = "bus-data"
 
 // MarkMessages records that a volume holds the messages of all projects, even while no bus uses it.
 func MarkMessages(v *catalogv1.Volume) {
-	labels := map[string]string{labelMessages: "true"}
+	labels := map[string]string{LabelMessages: "true"}
 	maps.Copy(labels, v.GetMeta().GetLabels())
 	v.Meta.Labels = labels
 }
@@ -269,7 +264,7 @@ func CheckMount(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) erro
 	switch {
 	case isBus && !HoldsMessages(st, v): // A member may have prepared it.
 		what = "not the volume of a message bus"
-	case isBus, what == "", Reserved(st, app) != "" && !revealsMessages(st, v):
+	case isBus, what == "", Reserved(st, app) != "" && !HoldsMessages(st, v):
 		return nil
 	}
 	return fmt.Errorf("volume %s is %s: choose another volume", v.GetMeta().GetName(), what)

@@ -68,13 +68,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 	for _, r := range d.GetApp().GetHistory() {
 		specs = append(specs, r.GetSpec().GetTemplate())
 	}
-	for _, spec := range specs {
-		for _, id := range st.ImagesToRun(&catalogv1.Machine{Meta: c.Meta, Spec: spec}) {
-			if i := st.Images.Get(id); i != nil && !slices.Contains(d.GetImages(), i) {
-				d.Images = append(d.Images, i)
-			}
-		}
-	}
+	d.Images = append(d.Images, c.Images(st, specs...)...)
 	if err := j.addSecretsOf(ctx, st, d, specs); err != nil {
 		return nil, err
 	}

@@ -149,7 +149,8 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ca
 	for i := range st.Images.InProject() {
 		// Servers compute both digests. A user chooses an image's name and source, so those prove nothing.
 		same := i.GetSha256() == saved.GetSha256() || i.GetSourceDigest() == "sha256:"+saved.GetSha256()
-		if same && i.GetSourceFormat() == saved.GetSourceFormat() && !i.GetRemoving() {
+		usable := !i.GetRemoving() && (!i.GetRestricted() || saved.GetRestricted() || r.spec.GetRestricted())
+		if same && usable && i.GetSourceFormat() == saved.GetSourceFormat() {
 			use(i.GetMeta().GetId(), i.GetMeta().GetName())
 			return nil
 		}
@@ -175,7 +176,7 @@ func (r *restorer) createImage(ctx context.Context, st *catalog.State, saved *ca
 	err = images.RecordImage(ctx, r.Env, id, &argonv1.ImportImageRequest_Header{
 		Name: name, Source: "backup " + r.backup.GetId(),
 		Automatic: saved.GetAutomatic() && !saved.GetMeta().GetDeletionProtection(),
-	}, staged)
+	}, staged, saved.GetRestricted())
 	return r.noteCreation(catalog.KindImage, name, err)
 }
 

@@ -186,8 +186,7 @@ func (p *plan) volume(st *catalog.State, saved, old *catalogv1.Volume) error {
 	if err := p.copyLabels(v.GetMeta(), saved.GetMeta(), old.GetMeta()); err != nil {
 		return err
 	}
-	mayBeBus := p.definition.GetApp() == nil || p.definition.GetApp().GetSpec().GetTemplate().GetContainer().GetBus()
-	if p.backup.GetAdminOnly() && (mayBeBus || tenancy.HoldsMessages(st, saved)) {
+	if tenancy.HoldsMessages(st, saved) || p.definition.GetApp().GetSpec().GetTemplate().GetContainer().GetBus() {
 		tenancy.MarkMessages(v)
 	}
 	if old != nil {

@@ -101,7 +101,7 @@ func (u Underlay) IsClusterPort(to netip.AddrPort) bool {
 	return slices.Contains(u.Ports, to.Port()) && slices.Contains(u.Addresses, to.Addr().Unmap())
 }
 
-// NewPort returns a port of a joining server that is no cluster port yet, or 0. Such a port would be closed to all
+// NewPort returns a port of a joining server that is not yet a cluster port, or 0. Such a port would be closed to all
 // workloads at the address of every server.
 func NewPort(s *argonv1.Server, others []*argonv1.Server) uint16 {
 	for _, port := range configuredPorts(s) {

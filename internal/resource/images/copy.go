@@ -8,22 +8,36 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"slices"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 )
 
-// Copy reads an image from a random server that has it, so that a retry can avoid a corrupt copy.
+// Sources returns the IDs of the live servers from which Copy may read an image. They are confined servers, which could
+// send it very slowly, only if no other server has it.
+func Sources(st *catalog.State, i *catalogv1.Image) []string {
+	byConfined := map[bool][]string{}
+	for _, c := range i.GetCopies() {
+		if id := c.GetServerId(); c.GetReady() && placement.Alive(st, id) {
+			confined := record.Confined(st.Servers.Get(id))
+			byConfined[confined] = append(byConfined[confined], id)
+		}
+	}
+	if trusted := byConfined[false]; len(trusted) > 0 {
+		return trusted
+	}
+	return byConfined[true]
+}
+
+// Copy reads an image from a random one of its Sources, so that a retry can avoid a corrupt copy.
 // It verifies the checksum only after it has written all data.
 func Copy(ctx context.Context, env *resource.Env, i *catalogv1.Image, to io.Writer) error {
-	copies := slices.DeleteFunc(slices.Clone(i.GetCopies()), func(c *argonv1.ImageCopy) bool {
-		return !c.GetReady() || !placement.Alive(env.View.State(), c.GetServerId())
-	})
+	copies := Sources(env.View.State(), i)
 	if len(copies) == 0 {
 		return resource.Errorf(resource.ReasonServerDown, "no live server has a copy")
 	}
@@ -37,7 +51,7 @@ func Copy(ctx context.Context, env *resource.Env, i *catalogv1.Image, to io.Writ
 		next += n
 		return err
 	}
-	err := readCopy(ctx, env, copies[rand.N(len(copies))].GetServerId(), i.GetMeta().GetId(), write)
+	err := readCopy(ctx, env, copies[rand.N(len(copies))], i.GetMeta().GetId(), write)
 	if err == nil {
 		err = write(int64(i.GetSizeBytes()), nil)
 	}

@@ -100,7 +100,7 @@ func (s Service) ImportImage(ctx context.Context, stream importStream) error {
 	if err := declareArchitecture(staged, header); err != nil {
 		return errors.Join(err, staged.Discard())
 	}
-	if err := RecordImage(ctx, s.Env, id, header, staged); err != nil {
+	if err := RecordImage(ctx, s.Env, id, header, staged, false); err != nil {
 		return err
 	}
 	if st, err = s.Env.CurrentState(ctx); err != nil {
@@ -157,11 +157,14 @@ func receiveHeader(stream importStream) (*argonv1.ImportImageRequest_Header, err
 }
 
 // RecordImage creates the catalog record for an image whose data has been staged on this server. If
-// that fails, it discards the staged data.
+// that fails, it discards the staged data. The argument restricted marks the image as a project member's even if the
+// caller is a cluster admin.
 //
 // If the outcome of the commit is unknown, RecordImage keeps the data, because a record without
 // data would be worse than data without a record. The agent deletes such orphaned data at startup.
-func RecordImage(ctx context.Context, env *resource.Env, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged) error {
+func RecordImage(
+	ctx context.Context, env *resource.Env, id string, header *argonv1.ImportImageRequest_Header, staged *image.Staged, restricted bool,
+) error {
 	if err := ctx.Err(); err != nil {
 		return errors.Join(err, staged.Discard())
 	}
@@ -185,6 +188,7 @@ func RecordImage(ctx context.Context, env *resource.Env, id string, header *argo
 			Config:        staged.App.Config,
 			SourceDigest:  staged.App.Digest,
 			Automatic:     header.GetAutomatic(),
+			Restricted:    restricted,
 		}
 		// An archive can claim any tag, so merely running one must not redirect other apps to it.
 		if staged.Format == image.App && (!i.GetAutomatic() || wasPulled(i)) {

@@ -12,6 +12,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/image"
@@ -159,6 +160,9 @@ func planCreate(
 	}
 	if parent, ok := resource.ByName(&st.Volumes, want.Parent); ok {
 		v.Medium, v.FloppyBytes, v.Storage = parent.GetMedium(), parent.GetFloppyBytes(), parent.GetStorage()
+		if tenancy.HoldsMessages(st, parent) {
+			tenancy.MarkMessages(v)
+		}
 		if v.GetMedium() != argonv1.Medium_MEDIUM_UNSPECIFIED { // A machine's spec names a medium by its image.
 			v.ImageId = parent.GetImageId()
 		}

@@ -106,6 +106,23 @@ func TestConfinedServerCannotHoldAllSlots(t *testing.T) {
 	expect(t, Assign(st, at(2)), func(j *argonv1.BackupJob) string { return j.GetSubject().GetName() }, "slow1 other")
 }
 
+func TestJobWaitsForAConfinedServerOnlyIfNoOtherHasItsImage(t *testing.T) {
+	st := testState()
+	resourcetest.Demote(st, "c")
+	st.Servers.Get("c").Roles = []argonv1.Role{record.RoleStore}
+	st.Apps.Put("web", &catalogv1.App{
+		Meta: &argonv1.Meta{Id: "web", Name: "web"},
+		Spec: &argonv1.AppSpec{Template: &argonv1.MachineSpec{Container: &argonv1.Container{ImageId: "i"}}},
+	})
+	job := &argonv1.BackupJob{Subject: &argonv1.BackupSubject{Kind: catalog.KindApp, Name: "web"}}
+	for ready, want := range map[bool]string{false: "c", true: ""} {
+		st.Images.Put("i", &catalogv1.Image{
+			Meta: &argonv1.Meta{Id: "i"}, Copies: []*argonv1.ImageCopy{{ServerId: "c", Ready: true}, {ServerId: "a", Ready: ready}},
+		})
+		expect(t, confinedServersOf(st, job), func(id string) string { return id }, want)
+	}
+}
+
 func TestJobWaitsForRetryWithoutSlots(t *testing.T) {
 	st := testState()
 	putJob(st, "broken", record.JobQueued).Ended = timestamppb.New(at(2))

@@ -15,6 +15,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/resource/images"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -182,7 +183,7 @@ type slot struct {
 	limit int
 }
 
-// slotsOf yields the slots that a job needs. Those that are expensive to find come last.
+// slotsOf yields the slots that a job needs. The shares of servers come last, because they are expensive to find.
 func slotsOf(st *catalog.State, j *argonv1.BackupJob) iter.Seq[slot] {
 	// The backups of one subject must not overlap, because their hooks would.
 	subject, pool := slot{"subject " + record.FormatSubject(j.GetSubject()), 1}, fmt.Sprint(j.GetType(), " ", j.GetTarget())
@@ -224,6 +225,13 @@ func confinedServersOf(st *catalog.State, j *argonv1.BackupJob) (ids []string) {
 		for _, r := range v.GetReplicas() {
 			ids = append(ids, r.GetServerId())
 		}
+	}
+	specs := []*argonv1.MachineSpec{w.Spec()}
+	for _, r := range w.App.GetHistory() {
+		specs = append(specs, r.GetSpec().GetTemplate())
+	}
+	for _, i := range w.Images(st, specs...) {
+		ids = append(ids, images.Sources(st, i)...)
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return !st.Servers.Has(id) || !record.Confined(st.Servers.Get(id)) })
 	return slices.Compact(slices.Sorted(slices.Values(ids)))

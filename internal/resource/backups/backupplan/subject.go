@@ -141,6 +141,18 @@ func (w Workload) Spec() *argonv1.MachineSpec {
 	return cmp.Or(w.Machine.GetSpec(), w.App.GetSpec().GetTemplate())
 }
 
+// Images returns the images that the given specs of the workload need.
+func (w Workload) Images(st *catalog.State, specs ...*argonv1.MachineSpec) (list []*catalogv1.Image) {
+	for _, spec := range specs {
+		for _, id := range st.ImagesToRun(&catalogv1.Machine{Meta: w.Meta, Spec: spec}) {
+			if i := st.Images.Get(id); i != nil && !slices.Contains(list, i) {
+				list = append(list, i)
+			}
+		}
+	}
+	return list
+}
+
 // AdminOnly reports whether only a cluster admin may access the workload's backups.
 func (w Workload) AdminOnly(st *catalog.State) bool {
 	return w.Meta == nil || tenancy.Reserved(st, w.App) != "" ||
