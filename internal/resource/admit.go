@@ -227,7 +227,7 @@ func checkImageOrigin(next *catalog.State, w catalog.Write) error {
 		return nil
 	}
 	return Errorf(ReasonNotAllowed, "%s: %s cannot run image %s, which a member of the project has added: "+
-		"pull or import the image yourself, under a new name", Object{w.Kind, app.GetMeta().GetName()}, what, i.GetMeta().GetName())
+		"import the image yourself, under another name", Object{w.Kind, app.GetMeta().GetName()}, what, i.GetMeta().GetName())
 }
 
 // admitUUID keeps system UUIDs unique in a project.

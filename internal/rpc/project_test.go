@@ -220,6 +220,18 @@ func TestHostAccess(t *testing.T) {
 	editor.ok("CreateApp", withOptions, `"dropCapabilities": ["ALL"], "capabilities": ["CHOWN"], "sysctls": {"net.core.somaxconn": "511"}`)
 }
 
+func TestUserModeNetworkingNeedsAGrant(t *testing.T) {
+	w := newTenants(t)
+	editor := w.member("editor", authz.Editor, "shop")
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION"]}}`)
+	w.changeServer("A", func(s *argonv1.Server) { record.SetCapability(s, record.CapNetworks, true) })
+	const twoNICs = `, "networks": [{"networkId": "default"}, {"networkId": "user"}]`
+	editor.ok("CreateMachine", newMachine, "m", "")
+	editor.fails("needs user-mode networking", "CreateMachine", newMachine, "n", twoNICs)
+	w.root.ok("UpdateProject", `{"name": "shop", "spec": {"hostAccess": ["HOST_ACCESS_EMULATION", "HOST_ACCESS_HOST_NETWORK"]}}`)
+	editor.ok("CreateMachine", newMachine, "n", twoNICs)
+}
+
 func TestSharedBridgedNetwork(t *testing.T) {
 	w := newTenants(t)
 	w.changeServer("A", func(s *argonv1.Server) { s.Bridges = []string{"br0"} })

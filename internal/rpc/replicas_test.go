@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/client"
+	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/resource"
 )
 
@@ -89,6 +90,7 @@ func TestSetAppReplicas(t *testing.T) {
 	w := withVolume(t, "bus-default")
 	withKeys(w)
 	w.updateVolume("bus-default", func(v *catalogv1.Volume) { v.SizeBytes = 10 << 30 })
+	w.updateVolume("bus-default", tenancy.MarkMessages)
 	made, err := w.create(&argonv1.App{Meta: &argonv1.Meta{Name: "default"}, Spec: busSpec(nil)})
 	w.must(err)
 	spec := made.GetResource().GetApp().GetSpec()

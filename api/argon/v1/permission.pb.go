@@ -367,7 +367,7 @@ const (
 	// Machines that can run their own hypervisor, which exposes much more of KVM to the guest.
 	HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION HostAccess = 9
 	// Apps that use the server's network interfaces. They can listen on any free port, reach the server's loopback
-	// addresses, and bypass the firewall.
+	// addresses, and bypass the firewall. Also machines with user-mode networking, which use the server's sockets.
 	HostAccess_HOST_ACCESS_HOST_NETWORK HostAccess = 10
 	// Apps that can connect to the API port of the servers.
 	HostAccess_HOST_ACCESS_API HostAccess = 11

@@ -69,6 +69,9 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 			humanize.IBytes(spec.GetMemoryBytes()) + " in huge pages of " + humanize.IBytes(page),
 		})
 	}
+	if needsHostSockets(st, spec) {
+		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_HOST_NETWORK, "user-mode networking"})
+	}
 	if record.WantsNesting(spec.GetModel()) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_NESTED_VIRTUALIZATION, "nested virtualization"})
 	}
@@ -82,6 +85,14 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
 	}
 	return needs
+}
+
+// needsHostSockets reports whether a machine has a user-mode NIC, although the cluster supports networks. QEMU opens a
+// socket of the server for each flow, so the guest can occupy any ephemeral port, and receive what is sent there.
+func needsHostSockets(st *catalog.State, spec *argonv1.MachineSpec) bool {
+	nics, userMode := spec.GetNetworks(), func(nic *argonv1.NetworkInterface) bool { return nic.GetNetworkId() == "" }
+	return (len(nics) == 0 || slices.ContainsFunc(nics, userMode)) &&
+		anyServer(st, func(s *argonv1.Server) bool { return record.HasCapability(s, record.CapNetworks) })
 }
 
 // cephNFSNeed is the need of NFS access to a share in Ceph. With a forged file handle that names a snapshot, a client can read
