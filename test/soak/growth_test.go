@@ -1,13 +1,16 @@
 package soak
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -32,7 +35,7 @@ var (
 // TestSoakGrowth checks that the daemons' memory, goroutines and file descriptors and the catalog's size stay flat
 // under the random tester. TestSoakRandom cannot show a leak, because it kills each daemon every few minutes.
 //
-// With go test -artifacts, it keeps the profiles of each round, for go tool pprof -base.
+// With go test -artifacts, it keeps the profiles of each round, for go tool pprof -base, and the open files.
 func TestSoakGrowth(t *testing.T) {
 	if *minutes < 120 {
 		t.Skip("needs -minutes 120 or more, because a new cluster grows until its logs are full")
@@ -76,7 +79,27 @@ func (w *soakEnv) saveProfiles(round uint64) {
 				w.T.Error(err)
 			}
 		}
+		path := filepath.Join(w.T.ArtifactDir(), fmt.Sprintf("%s-files-%d.txt", s.Name, round))
+		files, err := openFiles(s)
+		if err := errors.Join(err, os.WriteFile(path, []byte(files), 0o600)); err != nil {
+			w.T.Error(err)
+		}
 	}
+}
+
+// openFiles returns one line for each file descriptor of a server's daemon.
+func openFiles(s *devcluster.Server) (string, error) {
+	pids, err := s.PIDs(devcluster.Daemon)
+	var lines strings.Builder
+	for _, pid := range pids {
+		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
+		for _, link := range links {
+			if target, err := os.Readlink(link); err == nil { // The file may have been closed.
+				fmt.Fprintln(&lines, target)
+			}
+		}
+	}
+	return lines.String(), err
 }
 
 // sumMetrics adds up the servers' values, so that it does not matter where the leader and the workloads run.
