@@ -19,7 +19,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/cluster/pki"
-	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // Admitter manages join tokens and admits servers to the cluster. It is safe for concurrent use.
@@ -116,7 +115,7 @@ func (a *Admitter) TryAdmit(ctx context.Context, p *etcd.Session, tok Token, req
 	if err := grantRoles(server, rec, req.GetRoles(), former.GetMeta().GetRevision() != 0); err != nil {
 		return nil, err
 	}
-	if port := layout.NewPort(server, append(slices.Clip(servers), former)); port != 0 && record.Confined(server) {
+	if port := newPort(server, append(slices.Clip(servers), former)); port != 0 && record.Confined(server) {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
 			fmt.Errorf("a server without the vote role cannot use port %d: use the default ports, or those of another server", port))
 	}
@@ -169,7 +168,7 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	if data := s.GetDataAddress(); data != "" && !record.ValidAddress(data) {
 		return nil, fmt.Errorf("invalid data address %q: specify another with --data-address", data)
 	}
-	ports := []uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
+	ports := portsOf(s)
 	for i, p := range ports {
 		if p == 0 || p > 65535 {
 			return nil, fmt.Errorf("invalid port %d for server %q (want 1-65535)", p, s.GetMeta().GetName())
@@ -186,6 +185,23 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 		VoterRole: argonv1.VoterRole_VOTER_ROLE_CLIENT,
 		Capacity:  s.GetCapacity(), Architecture: s.GetArchitecture(), Acceleration: s.GetAcceleration(), Version: s.GetVersion(),
 	}, nil
+}
+
+// portsOf returns the ports that a server chooses. Their defaults are consecutive, in this order.
+func portsOf(s *argonv1.Server) []uint32 {
+	return []uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
+}
+
+// newPort returns a port of a joining server that is neither its default nor in use by another server, or 0. Such a
+// port would be closed to all workloads, at the address of every server.
+func newPort(s *argonv1.Server, others []*argonv1.Server) uint32 {
+	for i, port := range portsOf(s) {
+		hasPort := func(other *argonv1.Server) bool { return slices.Contains(portsOf(other), port) }
+		if port != identity.DefaultAPIPort+uint32(i) && !slices.ContainsFunc(others, hasPort) {
+			return port
+		}
+	}
+	return 0
 }
 
 // checkLoopback rejects a joining server that has a loopback address, because other servers that

@@ -101,21 +101,6 @@ func (u Underlay) IsClusterPort(to netip.AddrPort) bool {
 	return slices.Contains(u.Ports, to.Port()) && slices.Contains(u.Addresses, to.Addr().Unmap())
 }
 
-// NewPort returns a port of a joining server that is not yet a cluster port, or 0. Such a port would be closed to all
-// workloads at the address of every server.
-func NewPort(s *argonv1.Server, others []*argonv1.Server) uint16 {
-	for _, port := range configuredPorts(s) {
-		hasPort := func(other *argonv1.Server) bool {
-			ports := configuredPorts(other)
-			return slices.Contains(ports[:], port)
-		}
-		if (port < firstClusterPort || port > lastClusterPort) && !slices.ContainsFunc(others, hasPort) {
-			return port
-		}
-	}
-	return 0
-}
-
 // configuredPorts returns those of a server's ports that are configurable with flags of `argon
 // server`.
 func configuredPorts(s *argonv1.Server) [4]uint16 {
