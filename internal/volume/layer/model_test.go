@@ -262,9 +262,20 @@ func (m *model) flush() error {
 func (m *model) snapshot() error {
 	m.nextID++
 	m.generation++
-	err := m.files.Snapshot(m.nextID, m.generation)
+	err := m.afterBacklog(func() error { return m.files.Snapshot(m.nextID, m.generation) })
 	if err == nil {
 		m.snapshots[m.nextID] = &snapshot{m.volume.clone(), m.generation}
+	}
+	return err
+}
+
+// afterBacklog repeats an operation that has to wait for compaction. Compaction must be enough to let it succeed.
+func (m *model) afterBacklog(do func() error) error {
+	err := do()
+	for errors.Is(err, layer.ErrBacklog) && m.files.Compactable() {
+		if err = m.compact(); err == nil {
+			err = do()
+		}
 	}
 	return err
 }
@@ -471,7 +482,7 @@ func (m *model) step(t *rapid.T) error {
 	case do == "flush":
 		return m.flush()
 	case do == "prepare" && !m.fs.Full:
-		return m.files.Prepare()
+		return m.afterBacklog(m.files.Prepare)
 	case do == "snapshot" && !m.fs.Full:
 		return m.snapshot()
 	case do == "forget" && id != 0:

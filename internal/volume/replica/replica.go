@@ -379,6 +379,8 @@ func (r *Replica) classifyError(what string, err error) error {
 	case errors.Is(err, volume.ErrNoSpace), layer.IsFull(err):
 		r.spaceBudget.Store(0)
 		return fmt.Errorf("%s: %w", what, volume.ErrNoSpace)
+	case errors.Is(err, layer.ErrBacklog):
+		return fmt.Errorf("%s: %w: %w", what, volume.ErrNoSpace, err)
 	case errors.Is(err, layer.ErrBase), errors.Is(err, volume.ErrNoSnapshot), errors.Is(err, volume.ErrDamaged):
 		return fmt.Errorf("%s: %w", what, err)
 	}

@@ -15,7 +15,7 @@ import (
 func (s *Session) PrepareSnapshot() error {
 	return s.do(func(r *Replica) error {
 		err := r.files.Prepare()
-		if errors.Is(err, layer.ErrTooMany) || errors.Is(err, layer.ErrBacklog) {
+		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("prepare snapshot: %w: %w", volume.ErrNoSpace, err)
 		}
 		return r.classifyError("prepare snapshot", err)
@@ -37,9 +37,6 @@ func (s *Session) Snapshot(id uint32, generation uint64) error {
 		err := r.files.Snapshot(id, generation)
 		if errors.Is(err, layer.ErrTooMany) {
 			return fmt.Errorf("%w: %w", volume.ErrTooManySnapshots, err)
-		}
-		if errors.Is(err, layer.ErrBacklog) {
-			return fmt.Errorf("create snapshot %d: %w: %w", id, volume.ErrNoSpace, err)
 		}
 		return r.classifyError(fmt.Sprintf("create snapshot %d", id), err)
 	})
