@@ -2906,9 +2906,18 @@ components:
     Device:
       description: Device is a disk or NIC of a guest.
       properties:
+        disconnected:
+          description: The NIC has been removed from its network, but the guest has
+            not released it yet. It carries no traffic.
+          type: boolean
         id:
           description: The volume ID, or the NIC's MAC address.
           type: string
+        mtu:
+          description: The MTU that a disconnected NIC still advertises to the guest,
+            or 0 if it advertises none.
+          format: uint32
+          type: integer
         slot:
           format: uint32
           type: integer

@@ -94,6 +94,7 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	c.Argon(s, "machine", "network", "rm", "desk", "shop")
 	con.Send("while [ -d /sys/class/net/eth1 ]; do sleep 1; done; echo gone $((6 * 6))\n")
 	con.Expect("gone 36")
+	keptNIC(c, next, s)
 
 	// A stopped machine's first NIC can be moved to another network. Here it is moved to the
 	// default network.
@@ -101,6 +102,24 @@ func hostInLAN(t *testing.T, c *harness.Cluster, s, next *devcluster.Server) {
 	c.Argon(s, "machine", "set", "desk", "--network", "default")
 	c.Argon(s, "machine", "start", "desk")
 	c.Console(s, "desk").Expect("desk has address 10.128.")
+}
+
+// keptNIC removes a NIC from a guest that ignores the request, and then removes the NIC's network. The machine must
+// still migrate, and the NIC must not get user-mode networking, whose DHCP server would answer.
+func keptNIC(c *harness.Cluster, s, to *devcluster.Server) {
+	c.T.Helper()
+	c.Argon(s, "network", "create", "former")
+	c.Argon(s, "machine", "network", "add", "desk", "former")
+	con := c.Console(s, "desk")
+	con.Send("until [ -d /sys/class/net/eth1 ]; do sleep 1; done; ifconfig eth1 up\n")
+	con.Send("echo disable >/sys/firmware/acpi/interrupts/gpe01 && echo ignores $((6 * 2))\n") // the event for PCI hotplug
+	con.Expect("ignores 12")
+	c.Argon(s, "machine", "network", "rm", "desk", "former")
+	c.Argon(s, "network", "rm", "former")
+	c.Migrate(s, "desk", to)
+	con = c.Console(s, "desk")
+	con.Send("[ -d /sys/class/net/eth1 ] && ! udhcpc -i eth1 -s /bin/true -q -n -t 2 -T 1; echo disconnected $?\n")
+	con.Expect("disconnected 0")
 }
 
 // managedLAN puts a machine in a bridged network whose addresses Argon assigns. External hosts can

@@ -4750,8 +4750,12 @@ func (x *Hardware) GetAcceleration() Acceleration {
 type Device struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume ID, or the NIC's MAC address.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Slot          uint32 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	Id   string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Slot uint32 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	// The NIC has been removed from its network, but the guest has not released it yet. It carries no traffic.
+	Disconnected bool `protobuf:"varint,3,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
+	// The MTU that a disconnected NIC still advertises to the guest, or 0 if it advertises none.
+	Mtu           uint32 `protobuf:"varint,4,opt,name=mtu,proto3" json:"mtu,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4796,6 +4800,20 @@ func (x *Device) GetId() string {
 func (x *Device) GetSlot() uint32 {
 	if x != nil {
 		return x.Slot
+	}
+	return 0
+}
+
+func (x *Device) GetDisconnected() bool {
+	if x != nil {
+		return x.Disconnected
+	}
+	return false
+}
+
+func (x *Device) GetMtu() uint32 {
+	if x != nil {
+		return x.Mtu
 	}
 	return 0
 }
@@ -5860,10 +5878,12 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"cpu_vendor\x18\x10 \x01(\tR\tcpuVendor\x12\x1a\n" +
 	"\brevision\x18\x11 \x01(\rR\brevision\x12:\n" +
-	"\facceleration\x18\x12 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\",\n" +
+	"\facceleration\x18\x12 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\"b\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04slot\x18\x02 \x01(\rR\x04slot\"\xbe\x02\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\"\n" +
+	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\x12\x10\n" +
+	"\x03mtu\x18\x04 \x01(\rR\x03mtu\"\xbe\x02\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +
 	"\fto_server_id\x18\x02 \x01(\tR\n" +

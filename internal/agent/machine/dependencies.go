@@ -23,8 +23,8 @@ type Ports interface {
 
 // Networks manages the host side of guests' network interfaces.
 type Networks interface {
-	// Plug creates the host side of an interface that is attached to a network. The caller closes
-	// the device once the guest has it.
+	// Plug creates the host side of an interface, and attaches it to the interface's network, if it has one. The
+	// caller closes the device once the guest has it.
 	Plug(m *catalogv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error)
 	// Release withdraws a machine's floating IPs from this server before the machine migrates. If
 	// the migration fails, this server serves those addresses again.

@@ -6,6 +6,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 )
@@ -26,20 +27,19 @@ func (l *launcher) plug(spec *hypervisor.Spec, m *catalogv1.Machine, h *argonv1.
 	return nil
 }
 
-// connect sets up one NIC. A NIC that belongs to no network uses the hypervisor's user-mode
-// networking.
-func (l *launcher) connect(m *catalogv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
-	n := hypervisor.Network{MAC: d.GetId()}
-	i := slices.IndexFunc(m.GetSpec().GetNetworks(), func(i *argonv1.NetworkInterface) bool {
-		return i.GetMac() == d.GetId() && i.GetNetworkId() != ""
-	})
-	if i >= 0 {
-		var err error
-		if n, err = l.networks.Plug(m, m.GetSpec().GetNetworks()[i], kind); err != nil {
-			return n, fmt.Errorf("connect NIC %s: %w", d.GetId(), err)
-		}
+// connect sets up one NIC. A NIC that has never been in a network uses the hypervisor's user-mode networking.
+func (l *launcher) connect(m *catalogv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (n hypervisor.Network, err error) {
+	switch nic := record.InterfaceWithMAC(m.GetSpec().GetNetworks(), d.GetId()); {
+	case d.GetDisconnected():
+		n, err = l.networks.Plug(m, &argonv1.NetworkInterface{Mac: d.GetId()}, kind)
+		n.MTU = int(d.GetMtu())
+	case nic.GetNetworkId() != "":
+		n, err = l.networks.Plug(m, nic, kind)
 	}
-	n.Slot, n.NIC = int(d.GetSlot()), hardware.NIC(m.GetSpec().GetModel())
+	if err != nil {
+		return n, fmt.Errorf("connect NIC %s: %w", d.GetId(), err)
+	}
+	n.MAC, n.Slot, n.NIC = d.GetId(), int(d.GetSlot()), hardware.NIC(m.GetSpec().GetModel())
 	n.BootROM = n.Slot == 0 && hardware.BootsFromNetwork(m.GetSpec().GetModel(), m.GetAssignment().GetActiveHardware().GetBootOnce())
 	return n, nil
 }

@@ -69,3 +69,11 @@ func TestPlugAfterEjection(t *testing.T) {
 		t.Errorf("got the networks %v, NoDefaultNetwork %v and error %v", spec.Networks, spec.NoDefaultNetwork, err)
 	}
 }
+
+func TestPlugDisconnectedNIC(t *testing.T) {
+	l := &launcher{networks: fakeNetworks(func(string) (*os.File, error) { return nil, nil })}
+	n, err := l.connect(&catalogv1.Machine{}, &argonv1.Device{Id: "a", Disconnected: true, Mtu: 1400}, hypervisor.Tap)
+	if err != nil || n.Kind != hypervisor.Tap || n.MTU != 1400 {
+		t.Errorf("connect() = %+v, %v", n, err)
+	}
+}

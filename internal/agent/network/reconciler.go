@@ -307,14 +307,15 @@ func (n *Reconciler) Encryption() *argonv1.Encryption { return n.encryption() }
 
 // Plug implements agent/machine.Networks.
 func (n *Reconciler) Plug(m *catalogv1.Machine, i *argonv1.NetworkInterface, kind hypervisor.NetworkKind) (hypervisor.Network, error) {
+	mtu := layout.AdvertisedMTU(n.view.State().Networks.Get(i.GetNetworkId()))
 	if kind == hypervisor.Veth {
 		is, err := n.plugVeth(m, i)
-		is.MTU = n.mtu(i)
+		is.MTU = mtu
 		return is, err
 	}
 	queues, vhostNet := hardware.NICQueues(m)
 	tap, err := n.fabric.Tap(i.GetNetworkId(), n.guest(m), i.GetMac(), queues)
-	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: n.mtu(i), Queues: tap, VhostNet: vhostNet}
+	is := hypervisor.Network{Kind: hypervisor.Tap, MAC: i.GetMac(), MTU: mtu, Queues: tap, VhostNet: vhostNet}
 	return is, err
 }
 
@@ -325,16 +326,6 @@ func (n *Reconciler) guest(m *catalogv1.Machine) fabric.Guest {
 		g.Epoch = m.GetAssignment().GetMigration().GetEpoch()
 	}
 	return g
-}
-
-// mtu returns the MTU to advertise on an interface, or 0 for a bridged network, whose hosts already
-// know it.
-func (n *Reconciler) mtu(i *argonv1.NetworkInterface) int {
-	spec := n.view.State().Networks.Get(i.GetNetworkId()).GetSpec()
-	if spec.GetBridged() != nil {
-		return 0
-	}
-	return layout.OverlayMTU(spec.GetOverlay())
 }
 
 // plugVeth creates the veth end for an interface of an app instance or a Xen domain.

@@ -89,6 +89,16 @@ func macs(m *catalogv1.Machine) []string {
 	return list
 }
 
+// InterfaceWithMAC returns the interface that has a MAC address, or nil.
+func InterfaceWithMAC(list []*argonv1.NetworkInterface, mac string) *argonv1.NetworkInterface {
+	for _, n := range list {
+		if n.GetMac() == mac {
+			return n
+		}
+	}
+	return nil
+}
+
 // DesiredDisks returns the volumes that a machine should have, excluding those being detached.
 func DesiredDisks(m *catalogv1.Machine) []string {
 	return slices.DeleteFunc(slices.Clone(m.GetSpec().GetVolumeIds()), func(id string) bool {
@@ -122,12 +132,7 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	wanted := m.GetSpec().GetNetworks()
 	m.Spec.VolumeIds, m.Run.Detaching, m.Spec.Networks = deviceIDs(h.GetDisks()), nil, nil
 	for _, mac := range deviceIDs(h.GetNetworks()) {
-		i := slices.IndexFunc(wanted, func(n *argonv1.NetworkInterface) bool { return n.GetMac() == mac })
-		if i < 0 {
-			m.Spec.Networks = append(m.Spec.Networks, &argonv1.NetworkInterface{Mac: mac})
-			continue
-		}
-		m.Spec.Networks = append(m.Spec.Networks, wanted[i])
+		m.Spec.Networks = append(m.Spec.Networks, cmp.Or(InterfaceWithMAC(wanted, mac), &argonv1.NetworkInterface{Mac: mac}))
 	}
 	if len(h.GetNetworks()) == 0 { // An empty list in a spec would stand for one NIC with user-mode networking.
 		m.Spec.Networks = wanted

@@ -221,19 +221,24 @@ func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	return nil
 }
 
-// checkNICs rejects a NIC that does not appear in any of the machine's known hardware
-// configurations. After a live migration, the target server would connect such a NIC to user-mode
+// checkNICs rejects a NIC that does not appear in any of the machine's known hardware configurations, and one that is
+// no longer marked as disconnected. After a live migration, the target server would connect such a NIC to user-mode
 // networking. That would bypass the machine's networks and firewall.
 func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
-	macs := map[string]bool{}
+	nics := map[string]*argonv1.Device{}
 	for _, k := range known {
 		for _, d := range k.GetNetworks() {
-			macs[d.GetId()] = true
+			if !nics[d.GetId()].GetDisconnected() {
+				nics[d.GetId()] = d
+			}
 		}
 	}
 	for _, d := range h.GetNetworks() {
-		if !macs[d.GetId()] {
+		switch was := nics[d.GetId()]; {
+		case was == nil:
 			return denied("add NIC %.64q to the guest", d.GetId())
+		case d.GetDisconnected() != was.GetDisconnected() || d.GetMtu() != was.GetMtu():
+			return denied("connect or disconnect NIC %s", d.GetId())
 		}
 	}
 	return nil

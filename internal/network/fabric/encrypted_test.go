@@ -13,6 +13,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -157,7 +158,7 @@ func (s *server) addBypassRoute(t *testing.T, to netip.Addr) {
 		if err != nil {
 			return err
 		}
-		index, there := eth0.Attrs().Index, &net.IPNet{IP: layout.Inner.Addr().AsSlice(), Mask: net.CIDRMask(layout.Inner.Bits(), 128)}
+		index, there := eth0.Attrs().Index, &net.IPNet{IP: record.TunnelPrefix.Addr().AsSlice(), Mask: net.CIDRMask(record.TunnelPrefix.Bits(), 128)}
 		return errors.Join(
 			netlink.LinkSetDown(l),
 			netlink.RouteReplace(&netlink.Route{Dst: there, LinkIndex: index, Priority: 5000}),

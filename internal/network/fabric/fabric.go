@@ -377,10 +377,14 @@ func (f *Fabric) DeleteVeth(end string) {
 	_ = deleteVeth(end) // on failure, creating the instance's next pair removes it
 }
 
-// attach calls open to create a device, and connects the device to a network.
+// attach calls open to create a device, and connects the device to a network. If networkID is empty, the device stays down.
 func (f *Fabric) attach(networkID string, g Guest, mac string, open func(name string) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	name := layout.TapName(g.ID, mac)
+	if networkID == "" {
+		return open(name)
+	}
 	networks, _ := f.opts.Networks()
 	i := slices.IndexFunc(networks, func(n layout.Network) bool { return n.ID == networkID })
 	if i < 0 {
@@ -390,7 +394,6 @@ func (f *Fabric) attach(networkID string, g Guest, mac string, open func(name st
 	if err := f.errs.forNetwork(networkID); err != nil {
 		return err
 	}
-	name := layout.TapName(g.ID, mac)
 	err := open(name)
 	if err == nil {
 		err = f.kernel.label(name, g)

@@ -11,6 +11,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -169,7 +170,7 @@ func tunnelProbes(n layout.Network) []probe {
 	}
 	outer.port = layout.WireGuardPort
 	inner := outer
-	inner.in, inner.from, inner.to, inner.port = wireGuards, layout.Inner.Addr(), layout.Inner.Addr(), layout.InnerPort
+	inner.in, inner.from, inner.to, inner.port = wireGuards, record.TunnelPrefix.Addr(), record.TunnelPrefix.Addr(), layout.InnerPort
 	return []probe{outer, inner}
 }
 

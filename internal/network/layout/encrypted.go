@@ -40,9 +40,6 @@ const (
 	wireGuardHeaders       = 8 + 32     // UDP and WireGuard
 )
 
-// Inner is the IPv6 prefix of the addresses that servers use inside the WireGuard tunnel.
-var Inner = record.TunnelPrefix
-
 // Peer is another server that shares an encrypted network with this one.
 type Peer struct {
 	// Key is the server's public key, in base64.
@@ -63,6 +60,15 @@ func (n Network) MTU() int {
 // OverlayMTU returns the MTU of an overlay's machines.
 func OverlayMTU(o *argonv1.Overlay) int {
 	return Network{Encrypted: o.GetEncrypted(), CustomMTU: int(o.GetMtu())}.MTU()
+}
+
+// AdvertisedMTU returns the MTU that a NIC in a network advertises to its guest. That is 0 for a bridged network, whose
+// hosts already know it.
+func AdvertisedMTU(n *catalogv1.Network) int {
+	if n.GetSpec().GetBridged() != nil {
+		return 0
+	}
+	return OverlayMTU(n.GetSpec().GetOverlay())
 }
 
 // WireGuardMTU returns the MTU that the WireGuard device needs for the networks.
@@ -90,10 +96,10 @@ func TunnelOverhead(o *argonv1.Overlay, server netip.Addr) int {
 }
 
 // InnerAddress returns a server's address inside the WireGuard tunnel. The address is derived from
-// the server's ID and lies in the Inner prefix.
+// the server's ID and lies in record.TunnelPrefix.
 func InnerAddress(serverID string) netip.Addr {
 	sum := sha256.Sum256([]byte(serverID))
-	a := Inner.Addr().As16()
+	a := record.TunnelPrefix.Addr().As16()
 	copy(a[6:], sum[:])
 	return netip.AddrFrom16(a)
 }

@@ -52,7 +52,7 @@ func TestEncrypted(t *testing.T) {
 	}
 	got := map[string]string{}
 	for _, p := range secret.Peers {
-		if !Inner.Contains(p.Inner) {
+		if !record.TunnelPrefix.Contains(p.Inner) {
 			t.Errorf("%s is not an inner address", p.Inner)
 		}
 		got[p.Key] = p.Address.String()

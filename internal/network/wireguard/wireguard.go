@@ -25,6 +25,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -137,7 +138,7 @@ func (d *Device) setUp(l netlink.Link) error {
 		}
 	}
 	inner := &netlink.Addr{
-		IPNet: &net.IPNet{IP: layout.InnerAddress(d.opts.ServerID).AsSlice(), Mask: net.CIDRMask(layout.Inner.Bits(), 128)},
+		IPNet: &net.IPNet{IP: layout.InnerAddress(d.opts.ServerID).AsSlice(), Mask: net.CIDRMask(record.TunnelPrefix.Bits(), 128)},
 		Flags: unix.IFA_F_NODAD,
 	}
 	for _, step := range []func() error{

@@ -8,6 +8,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -78,7 +79,19 @@ func hotplugNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 		}
 	}
 	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
+	disconnectRemovedNICs(st, m, had)
 	return checkNetworksReachable(st, m)
+}
+
+// disconnectRemovedNICs marks the guest's NICs that have left their networks. A guest can keep such a NIC. After a live
+// migration or a resume, it then needs an identical device, even if the network no longer exists.
+func disconnectRemovedNICs(st *catalog.State, m *catalogv1.Machine, had []*argonv1.NetworkInterface) {
+	for _, d := range m.GetAssignment().GetActiveHardware().GetNetworks() {
+		networkID := record.InterfaceWithMAC(had, d.GetId()).GetNetworkId()
+		if networkID != "" && record.InterfaceWithMAC(m.GetSpec().GetNetworks(), d.GetId()) == nil {
+			d.Disconnected, d.Mtu = true, uint32(layout.AdvertisedMTU(st.Networks.Get(networkID)))
+		}
+	}
 }
 
 // matchInterface returns the existing interface that matches the requested one, or nil if a new NIC

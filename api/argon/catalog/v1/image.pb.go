@@ -59,7 +59,7 @@ type Image struct {
 	Automatic bool `protobuf:"varint,20,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// When an automatic image lost its last user. Unset while the image is in use.
 	UnusedSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=unused_since,json=unusedSince,proto3" json:"unused_since,omitempty"`
-	// The image was created by a caller who is not a cluster admin, and who chose its name, tags and source.
+	// A caller who is not a cluster admin created the image, so its name, tags and source say nothing about its content.
 	Restricted bool `protobuf:"varint,22,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	// Always unset in the catalog. The write path derives it from the other fields.
 	Spec          *v1.ImageSpec `protobuf:"bytes,50,opt,name=spec,proto3" json:"spec,omitempty"`
