@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/test/harness"
 )
@@ -52,7 +53,7 @@ func etcdClient(b *testing.B, c *harness.Cluster, s *devcluster.Server) *clientv
 	}.ClientConfig()
 	must(b, err)
 	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{fmt.Sprintf("https://%s:%d", s.Address, daemon.DefaultEtcdPort)}, TLS: config, Logger: zap.NewNop(),
+		Endpoints: []string{fmt.Sprintf("https://%s:%d", s.Address, identity.DefaultEtcdPort)}, TLS: config, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			return c.DialContext(ctx, "tcp", address)
 		})},

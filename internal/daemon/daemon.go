@@ -118,14 +118,6 @@ type Supervisor interface {
 	Status(ctx context.Context, serving bool, text string) error
 }
 
-// Default ports.
-const (
-	DefaultAPIPort  = 7440
-	DefaultDataPort = 7441
-	DefaultPeerPort = 7442
-	DefaultEtcdPort = 7443
-)
-
 // DefaultRunDir returns the socket directory for a server with the given data directory.
 func DefaultRunDir(dir string) string {
 	if filepath.Clean(dir) == "/var/lib/argon" {

@@ -16,6 +16,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/machine"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
@@ -178,9 +179,10 @@ func findUsers(p paths, g *supervisor.Client) (confine.Users, error) {
 func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.Ports {
 	ports := loopback.Ports{
 		TCP: []uint16{
-			uint16(cmp.Or(o.APIPort, DefaultAPIPort)), uint16(cmp.Or(o.DataPort, DefaultDataPort)),
-			uint16(cmp.Or(o.PeerPort, DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, DefaultEtcdPort)),
-			DefaultAPIPort, DefaultDataPort, DefaultPeerPort, DefaultEtcdPort, // Other servers may use the defaults.
+			uint16(cmp.Or(o.APIPort, identity.DefaultAPIPort)), uint16(cmp.Or(o.DataPort, identity.DefaultDataPort)),
+			uint16(cmp.Or(o.PeerPort, identity.DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, identity.DefaultEtcdPort)),
+			// Other servers may use the defaults.
+			identity.DefaultAPIPort, identity.DefaultDataPort, identity.DefaultPeerPort, identity.DefaultEtcdPort,
 			etcd.AppPeerPort, etcd.AppPort, bus.Port, layout.RelayPort,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},

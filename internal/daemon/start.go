@@ -98,10 +98,10 @@ func (o *Options) open(g *prerequisites) (*cluster.Member, error) {
 // may remain unset.
 func (o *Options) resolveEndpoints(ctx context.Context, g *prerequisites) (err error) {
 	if !g.member.Configured() {
-		o.APIPort = cmp.Or(o.APIPort, DefaultAPIPort)
-		o.DataPort = cmp.Or(o.DataPort, DefaultDataPort)
-		o.PeerPort = cmp.Or(o.PeerPort, DefaultPeerPort)
-		o.EtcdPort = cmp.Or(o.EtcdPort, DefaultEtcdPort)
+		o.APIPort = cmp.Or(o.APIPort, identity.DefaultAPIPort)
+		o.DataPort = cmp.Or(o.DataPort, identity.DefaultDataPort)
+		o.PeerPort = cmp.Or(o.PeerPort, identity.DefaultPeerPort)
+		o.EtcdPort = cmp.Or(o.EtcdPort, identity.DefaultEtcdPort)
 		g.member, err = o.open(g)
 		return err
 	}

@@ -87,8 +87,8 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	return needs
 }
 
-// needsHostSockets reports whether a machine has a user-mode NIC, although the cluster supports networks. QEMU opens a
-// socket of the server for each flow, so the guest can occupy any ephemeral port, and receive what is sent there.
+// needsHostSockets reports whether a machine uses a user-mode NIC in a cluster that supports networks. For each flow of
+// such a NIC, QEMU binds an ephemeral port of the server. The guest then receives any traffic that is sent to that port.
 func needsHostSockets(st *catalog.State, spec *argonv1.MachineSpec) bool {
 	nics, userMode := spec.GetNetworks(), func(nic *argonv1.NetworkInterface) bool { return nic.GetNetworkId() == "" }
 	return (len(nics) == 0 || slices.ContainsFunc(nics, userMode)) &&

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // hostName matches a DNS name that can be used in a URL. It does not match wildcards.
@@ -40,4 +42,10 @@ func SameAddress(a, b string) bool {
 		return x.Unmap() == y.Unmap()
 	}
 	return strings.EqualFold(a, b)
+}
+
+// ServerPorts returns a server's configurable TCP ports: those for the API, for volume data, for etcd's peers and for
+// etcd's clients.
+func ServerPorts(s *argonv1.Server) [4]uint32 {
+	return [4]uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
 }

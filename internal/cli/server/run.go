@@ -21,6 +21,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cli/command"
 	"github.com/argon-cluster/argon/internal/cli/completion"
 	"github.com/argon-cluster/argon/internal/cli/session"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/logfile"
@@ -45,10 +46,10 @@ func (f *serverFlags) add(cmd *cobra.Command) {
 			", or run/ in the data directory if --dir is set)")
 	flags.StringVar(&f.address, "address", "",
 		"IP address or hostname at which other servers reach this one (default: detected and saved by init or join)")
-	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port for the API and for joining"+portDefault(daemon.DefaultAPIPort))
-	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(daemon.DefaultDataPort))
-	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(daemon.DefaultPeerPort))
-	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for client connections to the cluster's etcd"+portDefault(daemon.DefaultEtcdPort))
+	flags.IntVar(&f.apiPort, "api-port", 0, "TCP port for the API and for joining"+portDefault(identity.DefaultAPIPort))
+	flags.IntVar(&f.dataPort, "data-port", 0, "TCP port for volume data"+portDefault(identity.DefaultDataPort))
+	flags.IntVar(&f.peerPort, "peer-port", 0, "TCP port for etcd peer traffic between voters"+portDefault(identity.DefaultPeerPort))
+	flags.IntVar(&f.etcdPort, "etcd-port", 0, "TCP port for client connections to the cluster's etcd"+portDefault(identity.DefaultEtcdPort))
 	flags.StringVar(&f.qemu, "qemu", "", "QEMU `EXECUTABLE` for machines of the server's architecture (default: found in PATH)")
 	flags.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
 	flags.StringVar(&f.watchdog, "watchdog", "", "hardware watchdog `DEVICE` that resets the host if fencing fails, such as /dev/watchdog")

@@ -168,7 +168,7 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	if data := s.GetDataAddress(); data != "" && !record.ValidAddress(data) {
 		return nil, fmt.Errorf("invalid data address %q: specify another with --data-address", data)
 	}
-	ports := portsOf(s)
+	ports := record.ServerPorts(s)
 	for i, p := range ports {
 		if p == 0 || p > 65535 {
 			return nil, fmt.Errorf("invalid port %d for server %q (want 1-65535)", p, s.GetMeta().GetName())
@@ -187,17 +187,16 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// portsOf returns the ports that a server chooses. Their defaults are consecutive, in this order.
-func portsOf(s *argonv1.Server) []uint32 {
-	return []uint32{s.GetApiPort(), s.GetDataPort(), s.GetPeerPort(), s.GetEtcdPort()}
-}
-
-// newPort returns a port of a joining server that is neither its default nor in use by another server, or 0. Such a
+// newPort returns a port of a joining server that is neither a default nor in use by another server, or 0. Such a
 // port would be closed to all workloads, at the address of every server.
 func newPort(s *argonv1.Server, others []*argonv1.Server) uint32 {
-	for i, port := range portsOf(s) {
-		hasPort := func(other *argonv1.Server) bool { return slices.Contains(portsOf(other), port) }
-		if port != identity.DefaultAPIPort+uint32(i) && !slices.ContainsFunc(others, hasPort) {
+	known := []uint32{identity.DefaultAPIPort, identity.DefaultDataPort, identity.DefaultPeerPort, identity.DefaultEtcdPort}
+	for _, other := range others {
+		ports := record.ServerPorts(other)
+		known = append(known, ports[:]...)
+	}
+	for _, port := range record.ServerPorts(s) {
+		if !slices.Contains(known, port) {
 			return port
 		}
 	}

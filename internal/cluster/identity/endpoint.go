@@ -133,8 +133,13 @@ func URL(host string, port int) string {
 	return u.String()
 }
 
-// DefaultAPIPort is the default TCP port of a server's API.
-const DefaultAPIPort = 7440
+// These are the default TCP ports of a server.
+const (
+	DefaultAPIPort  = 7440
+	DefaultDataPort = 7441
+	DefaultPeerPort = 7442
+	DefaultEtcdPort = 7443
+)
 
 // WithPort adds a port to an address that has none.
 func WithPort(address string, port int) string {

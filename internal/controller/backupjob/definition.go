@@ -46,7 +46,7 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 		return nil, err
 	}
 	if c.App != nil {
-		d.App.History, d.Machine = rollbackTarget(d.App), catalog.Named(&st.Machines, appplan.Name(c.App, 1))
+		d.App.History, d.Machine = backupplan.RollbackTarget(d.App), catalog.Named(&st.Machines, appplan.Name(c.App, 1))
 		addresses := firewall.Successors{}
 		for m := range st.InstancesOf(c.App.GetMeta().GetId()) {
 			addresses.AddAddresses(m, m.GetMeta().GetId())
@@ -64,25 +64,13 @@ func (j *job) defineWorkload(ctx context.Context, c *capture) (d *catalogv1.Back
 			d.ShareIds[mount.GetName()] = record.OriginalID(sharerecord.Named(st, mount.GetName()))
 		}
 	}
-	specs := []*argonv1.MachineSpec{proto.CloneOf(c.Spec())}
-	for _, r := range d.GetApp().GetHistory() {
-		specs = append(specs, r.GetSpec().GetTemplate())
-	}
-	d.Images = append(d.Images, c.Images(st, specs...)...)
+	d.Images = append(d.Images, c.Images(st)...)
+	specs := backupplan.Specs(proto.CloneOf(c.Spec()), d.GetApp().GetHistory())
 	if err := j.addSecretsOf(ctx, st, d, specs); err != nil {
 		return nil, err
 	}
 	j.warnOfOmissions(c)
 	return d, nil
-}
-
-// rollbackTarget returns the last working revision of an app whose update is incomplete. The current revision may
-// never work, so a backup of it alone could not bring the app back.
-func rollbackTarget(app *catalogv1.App) []*argonv1.AppRevision {
-	if i := appplan.RollbackTarget(app); i >= 0 && app.GetUnverified() && !app.GetHistory()[i].GetUnverified() {
-		return app.GetHistory()[i : i+1]
-	}
-	return nil
 }
 
 // addSecretsOf adds the secrets that a workload's specs use. A backup holds one value for each name, so a spec that

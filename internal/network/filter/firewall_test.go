@@ -195,12 +195,22 @@ func listenUDP(t *testing.T, h *networktest.Host, at string) udpEndpoint {
 // timeout.
 func (l udpEndpoint) reach(to udpEndpoint, within time.Duration) bool {
 	l.t.Helper()
-	if _, err := l.WriteTo([]byte("x"), to.LocalAddr()); err != nil {
+	_, err := l.send(to, netip.MustParseAddrPort(to.LocalAddr().String()), within)
+	return err == nil
+}
+
+// send sends a datagram to an address, and returns its source as the receiver sees it.
+func (l udpEndpoint) send(receiver udpEndpoint, to netip.AddrPort, within time.Duration) (netip.AddrPort, error) {
+	l.t.Helper()
+	if _, err := l.WriteTo([]byte("x"), net.UDPAddrFromAddrPort(to)); err != nil {
 		l.t.Fatal(err)
 	}
-	_ = to.SetReadDeadline(time.Now().Add(within))
-	_, _, err := to.ReadFrom(make([]byte, 10))
-	return err == nil
+	_ = receiver.SetReadDeadline(time.Now().Add(within))
+	_, source, err := receiver.ReadFrom(make([]byte, 10))
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.ParseAddrPort(source.String())
 }
 
 // TestUDPReplies checks that the recipient of a datagram may reply, even after a rule update.

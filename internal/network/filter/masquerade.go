@@ -25,7 +25,7 @@ func masquerade(match exprs) []exprs {
 	return []exprs{
 		// The server may listen on a TCP port in this range, so the workload must not choose one.
 		join(match, protocol(tcp), from(layout.FirstNATPortTCP, true)),
-		join(match, protocol(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.,
+		join(match, protocol(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.
 		join(match, exprs{&expr.Masq{}}),
 	}
 }

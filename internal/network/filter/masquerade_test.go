@@ -16,37 +16,18 @@ import (
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
-func bindUDP(t *testing.T, h *networktest.Host, port int) (conn *net.UDPConn) {
-	h.Do(func() (err error) {
-		conn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: port})
-		return err
-	})
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn
-}
-
-// deliver sends a datagram to an address, and returns its source as the receiver sees it.
-func deliver(from, receiver *net.UDPConn, to netip.AddrPort, within time.Duration) (netip.AddrPort, error) {
-	_, err := from.WriteToUDPAddrPort([]byte("x"), to)
-	if err = errors.Join(err, receiver.SetReadDeadline(time.Now().Add(within))); err != nil {
-		return netip.AddrPort{}, err
-	}
-	_, source, err := receiver.ReadFromUDPAddrPort(make([]byte, 1))
-	return source, err
-}
-
 func TestMachineCannotShadowAUDPPort(t *testing.T) {
 	w := newTestbed(t)
 	w.apply()
-	service, hostile, client := bindUDP(t, w.server, 9100), bindUDP(t, w.machine, 9100), bindUDP(t, w.outside, 5000)
-	mapped, err := deliver(hostile, client, netip.MustParseAddrPort(externalAddress+":5000"), timeout)
+	service, hostile, client := listenUDP(t, w.server, "0.0.0.0:9100"), listenUDP(t, w.machine, "0.0.0.0:9100"), listenUDP(t, w.outside, "0.0.0.0:5000")
+	mapped, err := hostile.send(client, netip.MustParseAddrPort(externalAddress+":5000"), timeout)
 	if err != nil || mapped.Port() < layout.FirstNATPortUDP {
 		t.Errorf("the machine's datagram came from %v: %v", mapped, err)
 	}
-	if _, err := deliver(client, hostile, mapped, timeout); err != nil {
+	if _, err := client.send(hostile, mapped, timeout); err != nil {
 		t.Errorf("the machine got no reply: %v", err)
 	}
-	if _, err := deliver(client, service, netip.MustParseAddrPort("192.0.2.1:9100"), timeout); err != nil {
+	if _, err := client.send(service, netip.MustParseAddrPort("192.0.2.1:9100"), timeout); err != nil {
 		t.Errorf("the server's port got no datagram: %v", err)
 	}
 }
@@ -139,7 +120,7 @@ func TestDHCPStaysInItsNetwork(t *testing.T) {
 	w := newTestbed(t)
 	w.apply()
 	to := netip.MustParseAddrPort(externalAddress + ":67")
-	if _, err := deliver(bindUDP(t, w.machine, 68), bindUDP(t, w.outside, 67), to, blockedTimeout); err == nil {
+	if _, err := listenUDP(t, w.machine, "0.0.0.0:68").send(listenUDP(t, w.outside, "0.0.0.0:67"), to, blockedTimeout); err == nil {
 		t.Error("a datagram that no firewall rule can stop has left the network")
 	}
 }

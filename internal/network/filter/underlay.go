@@ -21,25 +21,29 @@ const vxlans = layout.Prefix + "v"
 // both overlay and bridged networks. It also runs before NAT replaces the source address with this
 // server's address. It also keeps workloads from lowering the path MTU between servers.
 func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
-	toCluster, err := matchEndpoints(c, t, "cluster", u.Addresses, u.Ports)
+	of4, of6, err := addressSets(c, t, "cluster", u.Addresses)
+	if err != nil {
+		return err
+	}
+	toCluster, err := matchEndpoints(c, t, "cluster", of4, of6, u.Ports)
 	r := bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting)
 	r.add(join(not(from(taps)), accept))
-	for _, match := range slices.Concat(toCluster, matchErrorsAbout(t, "cluster")) {
+	for _, match := range slices.Concat(toCluster, matchErrorsAbout(of4, of6)) {
 		r.add(join(match, drop))
 	}
 	return err
 }
 
 // matchErrorsAbout returns one match for each IP version, for the ICMP errors that would lower the path MTU to an
-// address in the sets of addressSets. The error quotes the header of the packet that was too large.
-func matchErrorsAbout(t *nftables.Table, name string) []exprs {
+// address in the sets. The error quotes the header of the packet that was too large.
+func matchErrorsAbout(of4, of6 *nftables.Set) []exprs {
 	const unreachable, packetTooBig, quoted = 3, 2, 8
-	about := func(v ipVersion, suffix string) exprs {
-		return packetField{transportHeader, quoted + v.destination, v.size}.inSet(&nftables.Set{Table: t, Name: name + suffix})
+	about := func(v ipVersion, set *nftables.Set) exprs {
+		return packetField{transportHeader, quoted + v.destination, v.size}.inSet(set)
 	}
 	return []exprs{
-		join(etherType(ip4), protocol(icmp), icmpType(unreachable), about(ipv4, "4")),
-		join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig), about(ipv6, "6")),
+		join(etherType(ip4), protocol(icmp), icmpType(unreachable), about(ipv4, of4)),
+		join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig), about(ipv6, of6)),
 	}
 }
 
@@ -48,7 +52,11 @@ func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	if len(u.Storage) == 0 {
 		return nil
 	}
-	toStorage, err := matchEndpoints(c, t, "storage", u.Storage, driver.DaemonPorts())
+	of4, of6, err := addressSets(c, t, "storage", u.Storage)
+	if err != nil {
+		return err
+	}
+	toStorage, err := matchEndpoints(c, t, "storage", of4, of6, driver.DaemonPorts())
 	r := filterChain(c, t, "storage_ports", nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	for _, match := range toStorage {
 		r.add(join(from(bridges), not(to(bridges)), match, drop))
@@ -57,21 +65,20 @@ func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 }
 
 // matchEndpoints returns one match for each IP version, for TCP segments to any of the ports at any of the addresses.
-// The names of the sets that it adds start with name.
-func matchEndpoints(c *nftables.Conn, t *nftables.Table, name string, addresses []netip.Addr, ports []uint16) ([]exprs, error) {
+// It adds the set NAME_ports.
+func matchEndpoints(c *nftables.Conn, t *nftables.Table, name string, of4, of6 *nftables.Set, ports []uint16) ([]exprs, error) {
 	portSet := &nftables.Set{Table: t, Name: name + "_ports", KeyType: nftables.TypeInetService}
 	var elements []nftables.SetElement
 	for _, p := range ports {
 		elements = append(elements, nftables.SetElement{Key: binary.BigEndian.AppendUint16(nil, p)})
 	}
-	set4, set6, err := addressSets(c, t, name, addresses)
-	if err := errors.Join(err, addSet(c, portSet, elements)); err != nil {
+	if err := addSet(c, portSet, elements); err != nil {
 		return nil, err
 	}
 	toPort := join(protocol(tcp), destinationPort.inSet(portSet))
 	return []exprs{
-		join(etherType(ip4), addressInSet(set4, ipv4.destination, ipv4.size), toPort),
-		join(etherType(ip6), addressInSet(set6, ipv6.destination, ipv6.size), toPort),
+		join(etherType(ip4), addressInSet(of4, ipv4.destination, ipv4.size), toPort),
+		join(etherType(ip6), addressInSet(of6, ipv6.destination, ipv6.size), toPort),
 	}, nil
 }
 

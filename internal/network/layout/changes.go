@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 )
 
 // Change holds a machine's old and new records. A record is nil if the machine did not exist.
@@ -33,7 +34,7 @@ func ChangedBy(list []Network, serverID string, was, is *catalogv1.Machine) bool
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
 		was.GetMainNetworkDown() != is.GetMainNetworkDown() ||
-		configuredPorts(was) != configuredPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
+		record.ServerPorts(was) != record.ServerPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
 }
 
 // onServer reports whether a machine is on a server or migrating to it.

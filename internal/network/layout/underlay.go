@@ -6,6 +6,7 @@ import (
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -52,9 +53,9 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 				u.Addresses = append(u.Addresses, a)
 			}
 		}
-		for _, port := range configuredPorts(s) {
+		for _, port := range record.ServerPorts(s) {
 			if port != 0 {
-				u.Ports = append(u.Ports, port)
+				u.Ports = append(u.Ports, uint16(port))
 			}
 		}
 	}
@@ -99,10 +100,4 @@ func remoteAddress(from, to *argonv1.Server) netip.Addr {
 // or for administrators.
 func (u Underlay) IsClusterPort(to netip.AddrPort) bool {
 	return slices.Contains(u.Ports, to.Port()) && slices.Contains(u.Addresses, to.Addr().Unmap())
-}
-
-// configuredPorts returns those of a server's ports that are configurable with flags of `argon
-// server`.
-func configuredPorts(s *argonv1.Server) [4]uint16 {
-	return [4]uint16{uint16(s.GetApiPort()), uint16(s.GetDataPort()), uint16(s.GetPeerPort()), uint16(s.GetEtcdPort())}
 }

@@ -3,7 +3,6 @@ package backupplan
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -183,34 +182,47 @@ type slot struct {
 	limit int
 }
 
-// slotsOf yields the slots that a job needs. The shares of servers come last, because they are expensive to find.
-func slotsOf(st *catalog.State, j *argonv1.BackupJob) iter.Seq[slot] {
+// slotsOf returns the slots that a job needs, except those of serverSlotsOf.
+func slotsOf(st *catalog.State, j *argonv1.BackupJob) []slot {
 	// The backups of one subject must not overlap, because their hooks would.
-	subject, pool := slot{"subject " + record.FormatSubject(j.GetSubject()), 1}, fmt.Sprint(j.GetType(), " ", j.GetTarget())
-	switch {
+	subject, project := slot{"subject " + record.FormatSubject(j.GetSubject()), 1}, j.GetSubject().GetProject()
+	switch pool := poolOf(st, j); {
 	case j.GetCancelRequested(), j.GetDryRun():
-		return slices.Values([]slot{})
+		return nil
 	case j.GetType() == record.JobVerify, j.GetType() == record.JobPrune:
-		return slices.Values([]slot{{pool, 1}})
+		return []slot{{pool.name, 1}}
 	case j.GetType() != record.JobBackup: // A restore never waits.
-		return slices.Values([]slot{})
+		return nil
 	case j.GetRestricted():
-		return slices.Values([]slot{subject, {pool + " " + j.GetSubject().GetProject(), tenantJobs}})
+		return []slot{subject, {pool.name + " " + project, tenantJobs}}
+	case project == "":
+		return []slot{subject, pool}
+	default:
+		return []slot{subject, pool, pool.shareOf(project)}
 	}
-	limit := max(1, int(catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()))
-	// Neither the slow hooks of one tenant nor the slow answers of one confined server may take all slots.
-	shareOf := func(owner string) slot { return slot{pool + " share of " + owner, (limit + 1) / 2} }
-	return func(yield func(slot) bool) {
-		project := j.GetSubject().GetProject()
-		if !yield(subject) || !yield(slot{pool, limit}) || project != "" && !yield(shareOf(project)) {
-			return
-		}
+}
+
+// serverSlotsOf returns the shares of confined servers that a job needs in addition to its other slots. They are
+// expensive to find.
+func serverSlotsOf(st *catalog.State, j *argonv1.BackupJob, others []slot) (slots []slot) {
+	if pool := poolOf(st, j); j.GetType() == record.JobBackup && slices.Contains(others, pool) {
 		for _, id := range confinedServersOf(st, j) {
-			if !yield(shareOf("server " + id)) {
-				return
-			}
+			slots = append(slots, pool.shareOf("server "+id))
 		}
 	}
+	return slots
+}
+
+// poolOf returns the slot that a target's jobs of one type share.
+func poolOf(st *catalog.State, j *argonv1.BackupJob) slot {
+	limit := catalog.Named(&st.BackupTargets, j.GetTarget()).GetSpec().GetMaxJobs()
+	return slot{fmt.Sprint(j.GetType(), " ", j.GetTarget()), max(1, int(limit))}
+}
+
+// shareOf returns one owner's half of a pool. Neither the slow hooks of one tenant nor the slow answers of one confined
+// server may occupy the whole pool.
+func (s slot) shareOf(owner string) slot {
+	return slot{s.name + " share of " + owner, (s.limit + 1) / 2}
 }
 
 // confinedServersOf returns the confined servers that a backup job may have to wait for.
@@ -226,11 +238,7 @@ func confinedServersOf(st *catalog.State, j *argonv1.BackupJob) (ids []string) {
 			ids = append(ids, r.GetServerId())
 		}
 	}
-	specs := []*argonv1.MachineSpec{w.Spec()}
-	for _, r := range w.App.GetHistory() {
-		specs = append(specs, r.GetSpec().GetTemplate())
-	}
-	for _, i := range w.Images(st, specs...) {
+	for _, i := range w.Images(st) {
 		ids = append(ids, images.Sources(st, i)...)
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return !st.Servers.Has(id) || !record.Confined(st.Servers.Get(id)) })
@@ -241,25 +249,21 @@ func confinedServersOf(st *catalog.State, j *argonv1.BackupJob) (ids []string) {
 // another server.
 func Assign(st *catalog.State, now time.Time) (assigned []*argonv1.BackupJob) {
 	taken, load := map[slot]int{}, map[string]int{}
-	anyFull := func(slots iter.Seq[slot]) bool {
-		for s := range slots {
-			if taken[s] >= s.limit {
-				return true
-			}
-		}
-		return false
-	}
+	full := func(s slot) bool { return taken[s] >= s.limit }
 	jobs := Jobs(st)
 	for _, state := range []argonv1.BackupJobState{record.JobRunning, record.JobQueued} {
 		for _, j := range jobs {
 			if j.GetState() != state {
 				continue
 			}
-			slots := slotsOf(st, j)
-			if state == record.JobQueued && (awaitsRetry(j, now) || anyFull(slots)) {
+			queued, slots := state == record.JobQueued, slotsOf(st, j)
+			if queued && (awaitsRetry(j, now) || slices.ContainsFunc(slots, full)) {
 				continue
 			}
-			for s := range slots {
+			if slots = append(slots, serverSlotsOf(st, j, slots)...); queued && slices.ContainsFunc(slots, full) {
+				continue
+			}
+			for _, s := range slots {
 				taken[s]++
 			}
 			if !mayRunJobs(st, st.Servers.Get(j.GetServerId())) {

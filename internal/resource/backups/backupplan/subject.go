@@ -17,6 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -141,9 +142,27 @@ func (w Workload) Spec() *argonv1.MachineSpec {
 	return cmp.Or(w.Machine.GetSpec(), w.App.GetSpec().GetTemplate())
 }
 
-// Images returns the images that the given specs of the workload need.
-func (w Workload) Images(st *catalog.State, specs ...*argonv1.MachineSpec) (list []*catalogv1.Image) {
-	for _, spec := range specs {
+// RollbackTarget returns the last working revision of an app whose update is incomplete, or nil. The current revision
+// may never work, so a backup of it alone could not bring the app back.
+func RollbackTarget(app *catalogv1.App) []*argonv1.AppRevision {
+	if i := appplan.RollbackTarget(app); i >= 0 && app.GetUnverified() && !app.GetHistory()[i].GetUnverified() {
+		return app.GetHistory()[i : i+1]
+	}
+	return nil
+}
+
+// Specs returns a workload's current spec, followed by those of the given revisions.
+func Specs(current *argonv1.MachineSpec, history []*argonv1.AppRevision) []*argonv1.MachineSpec {
+	specs := []*argonv1.MachineSpec{current}
+	for _, r := range history {
+		specs = append(specs, r.GetSpec().GetTemplate())
+	}
+	return specs
+}
+
+// Images returns the images that a backup of the workload contains.
+func (w Workload) Images(st *catalog.State) (list []*catalogv1.Image) {
+	for _, spec := range Specs(w.Spec(), RollbackTarget(w.App)) {
 		for _, id := range st.ImagesToRun(&catalogv1.Machine{Meta: w.Meta, Spec: spec}) {
 			if i := st.Images.Get(id); i != nil && !slices.Contains(list, i) {
 				list = append(list, i)
