@@ -190,7 +190,7 @@ func TestCheckUpdate(t *testing.T) {
 		}), "add volume"},
 		{"a NIC of the machine in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:01"}}})), ""},
 		{"another NIC in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:02"}}})), "add NIC"},
-		{"keeping a removed NIC", m("unplugging", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a", Disconnected: true}}})), ""},
+		{"keeping a removed NIC", m("unplugging", guest(&argonv1.Hardware{Seed: true, Networks: []*argonv1.Device{{Id: "a", Disconnected: true}}})), ""},
 		{"reconnecting a removed NIC", m("unplugging", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a"}}})), "connect"},
 		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
 		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
