@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
 // TestBridgedNetwork checks that machines join the physical network behind a host bridge, and that
-// the bridge itself is unchanged.
+// the bridge keeps its address and its MTU.
 func TestBridgedNetwork(t *testing.T) {
 	s, desk := newServer(t, "192.0.2.1"), &guest{networktest.NewHost(t), layout.Member{Machine: "desk", MAC: "52:54:00:00:00:09", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.9")}}}
 	networktest.Connect(s.Host, networktest.End{Name: "eth1", MAC: "fa:00:00:00:00:01", MTU: 9000}, desk.Host, networktest.End{Name: "eth0", Address: "10.7.0.9/24"})
@@ -48,6 +49,17 @@ func TestBridgedNetwork(t *testing.T) {
 	}
 	checkReachable(t, web, desk)
 	checkReachable(t, desk, web)
+
+	const linkLocal, forged = "\x01\x80\xc2\x00\x00\x0e", "\x02\x00\x00\x00\x00\x63"
+	web.SendFrame(linkLocal + forged + "\x88\xcc")
+	checkReachable(t, web, desk) // The frame has arrived by now.
+	s.Do(func() error {
+		learned, err := netlink.NeighList(0, unix.AF_BRIDGE)
+		if slices.ContainsFunc(learned, func(n netlink.Neigh) bool { return string(n.HardwareAddr) == forged }) {
+			t.Error("the bridge has learned a forged MAC address from a link-local frame")
+		}
+		return err
+	})
 
 	s.apply()
 	s.Do(func() error {

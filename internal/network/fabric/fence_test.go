@@ -165,20 +165,22 @@ func TestFloatingIPWaitsForItsGuest(t *testing.T) {
 	}
 }
 
-// TestLastGuestIsDetached checks that a frozen container leaves the host's bridge before the rules
-// that fence it are removed.
-func TestLastGuestIsDetached(t *testing.T) {
+// TestFormerMemberIsDetached checks that a NIC that has left its network also leaves the host's bridge. Without any
+// network, the rules that fence a frozen container are removed.
+func TestFormerMemberIsDetached(t *testing.T) {
 	s, g := newServer(t, "192.0.2.1"), newGuest(t, "web", "52:54:00:00:00:02", "10.91.0.7")
 	createBridge(s.Host, "br0", "10.91.0.1/24")
 	g.start(s)
 	g.Tap, g.Local = layout.TapName(g.Machine, g.MAC), true
-	s.apply(layout.Network{ID: "office", LAN: "br0", Members: []layout.Member{g.Member}})
-	s.apply()
-	s.Do(func() error {
-		l, err := netlink.LinkByName(g.Tap)
-		if err == nil && l.Attrs().MasterIndex != 0 {
-			t.Error("the device is still attached")
-		}
-		return err
-	})
+	for _, left := range [][]layout.Network{{{ID: "office", LAN: "br0"}}, nil} {
+		s.apply(layout.Network{ID: "office", LAN: "br0", Members: []layout.Member{g.Member}})
+		s.apply(left...)
+		s.Do(func() error {
+			l, err := netlink.LinkByName(g.Tap)
+			if err == nil && l.Attrs().MasterIndex != 0 {
+				t.Errorf("with %d networks, the device is still attached", len(left))
+			}
+			return err
+		})
+	}
 }

@@ -110,11 +110,17 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 		return !slices.ContainsFunc(networks, func(n layout.Network) bool { return n.ID == id })
 	})
 	wanted := devices(networks, k.serverID)
-	for name, l := range links {
-		if len(networks) == 0 && layout.IsTap(name) {
-			failed.add(name, k.detach(l))
+	for _, n := range networks {
+		for _, m := range n.LocalMembers() {
+			wanted[m.Tap] = true
 		}
-		if wanted[name] || layout.IsTap(name) { // taps disappear with their guests
+	}
+	for name, l := range links {
+		if wanted[name] {
+			continue
+		}
+		if layout.IsTap(name) { // taps disappear with their guests
+			failed.add(name, k.detach(l))
 			continue
 		}
 		if err := k.handle.LinkDel(l); err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: deleted along with its parent device
@@ -124,10 +130,13 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 	return failed
 }
 
-// detach removes a guest's device from its bridge. The filter rules are removed with the server's
-// last network, and a frozen container that is about to be killed must not answer on a host bridge.
-// The device is set down first, because its frames would otherwise enter the host's IP stack unfiltered.
+// detach removes a guest's device from its bridge. A guest can keep a NIC that has left its network. The filter rules
+// are also removed with the server's last network, and a frozen container that is about to be killed must not answer on
+// a host bridge. The device is set down first, because its frames would otherwise enter the host's IP stack unfiltered.
 func (k *kernel) detach(tap netlink.Link) error {
+	if tap.Attrs().MasterIndex == 0 && tap.Attrs().Flags&net.FlagUp == 0 {
+		return nil
+	}
 	delete(k.installed, tap.Attrs().Index)
 	err := errors.Join(k.handle.LinkSetDown(tap), k.handle.LinkSetNoMaster(tap))
 	if err != nil && !errors.Is(err, unix.ENODEV) { // ENODEV: the guest has exited
@@ -295,9 +304,10 @@ func (k *kernel) attachTaps(
 		if tap.Attrs().MasterIndex == bridge.Attrs().Index {
 			continue
 		}
-		err := errors.Join(k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
+		err := errors.Join(ignoreLinkLocalSources(bridge), k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
 		if err == nil {
-			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), set(tap), k.handle.LinkSetUp(tap))
+			// If the bridge runs STP, a guest must not become its root.
+			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), k.handle.LinkSetRootBlock(tap, true), set(tap), k.handle.LinkSetUp(tap))
 		}
 		if err != nil {
 			return fmt.Errorf("device %s of machine %s: %w", m.Tap, m.Machine, err)

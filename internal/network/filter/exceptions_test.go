@@ -8,26 +8,10 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
-
-func sendFrame(from *networktest.Host, frame string) {
-	from.Do(func() error {
-		eth0, err := net.InterfaceByName("eth0")
-		if err != nil {
-			return err
-		}
-		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-		if err != nil {
-			return err
-		}
-		defer unix.Close(fd)
-		return unix.Sendto(fd, []byte(frame), 0, &unix.SockaddrLinklayer{Ifindex: eth0.Index})
-	})
-}
 
 func TestExceptions(t *testing.T) {
 	const (
@@ -56,6 +40,7 @@ func TestExceptions(t *testing.T) {
 		{"allowed addresses", vrrp, arp(virtualMAC, "", virtualIP), true, false},
 		{"other IP", vrrp, arp(virtualMAC, "", otherIP), false, true},
 		{"no anti-spoofing", anything, arp(virtualMAC, "", otherIP), true, false},
+		{"BPDU", anything, "\x01\x80\xc2\x00\x00\x00" + arp(ownMAC, "", ownIP)[6:], false, false},
 		{"tag without anti-spoofing", anything, arp(ownMAC, vlan10, ownIP), false, true},
 		{"VLAN of both", trunk, arp(ownMAC, vlan10, otherIP), true, false},
 		{"VLAN of the sender", trunk, arp(ownMAC, vlan11, ownIP), false, false},
@@ -66,8 +51,8 @@ func TestExceptions(t *testing.T) {
 		w.network.Members[0].Exceptions = tc.allowed
 		w.apply()
 		heard, done := w.db.Capture("eth0", []byte("test "+tc.name)), w.db.Capture("eth0", []byte("end "+tc.name))
-		sendFrame(w.machine, tc.frame+"test "+tc.name)
-		sendFrame(w.machine, arp(ownMAC, "", ownIP)+"end "+tc.name)
+		w.machine.SendFrame(tc.frame + "test " + tc.name)
+		w.machine.SendFrame(arp(ownMAC, "", ownIP) + "end " + tc.name)
 		for deadline := time.Now().Add(timeout); !done() || tc.arrives && !heard(); time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s: a valid frame was dropped", tc.name)

@@ -213,8 +213,8 @@ func TestLinkLocalARPDoesNotReachTheHost(t *testing.T) {
 	learns := func(n byte, within time.Duration) (learned bool) {
 		from := net.IP{192, 0, 2, n}
 		for end := time.Now().Add(within); !learned && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-			sendFrame(w.machine, "\x01\x80\xc2\x00\x00\x0e"+sender+"\x08\x06\x00\x01\x08\x00\x06\x04\x00\x01"+
-				sender+string(from)+sender+"\xc0\x00\x02\x01")
+			w.machine.SendFrame("\x01\x80\xc2\x00\x00\x0e" + sender + "\x08\x06\x00\x01\x08\x00\x06\x04\x00\x01" +
+				sender + string(from) + sender + "\xc0\x00\x02\x01")
 			w.server.Do(func() error {
 				list, err := netlink.NeighList(0, netlink.FAMILY_V4)
 				learned = slices.ContainsFunc(list, func(n netlink.Neigh) bool { return n.IP.Equal(from) })

@@ -93,7 +93,7 @@ func TestRARP(t *testing.T) {
 	announce := func(source, sender, ip, tag string) (heard func() bool) {
 		heard = w.db.Capture("eth0", []byte(tag))
 		frame := "\xff\xff\xff\xff\xff\xff" + source + "\x80\x35\x00\x01\x08\x00\x06\x04\x00\x03" + sender + ip + sender + ip + tag
-		sendFrame(w.machine, frame)
+		w.machine.SendFrame(frame)
 		return heard
 	}
 	const noIP = "\x00\x00\x00\x00"

@@ -2,6 +2,7 @@ package networktest
 
 import (
 	"bytes"
+	"errors"
 	"net"
 	"os"
 	"sync/atomic"
@@ -63,4 +64,20 @@ func (h *Host) Capture(device string, what []byte) (heard func() bool) {
 		<-ended
 	})
 	return found.Load
+}
+
+// SendFrame sends an Ethernet frame from the host's device eth0.
+func (h *Host) SendFrame(frame string) {
+	h.Do(func() error {
+		eth0, err := net.InterfaceByName("eth0")
+		if err != nil {
+			return err
+		}
+		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		err = unix.Sendto(fd, []byte(frame), 0, &unix.SockaddrLinklayer{Ifindex: eth0.Index})
+		return errors.Join(err, unix.Close(fd))
+	})
 }
