@@ -72,8 +72,17 @@ func TestPlugAfterEjection(t *testing.T) {
 
 func TestPlugDisconnectedNIC(t *testing.T) {
 	l := &launcher{networks: fakeNetworks(func(string) (*os.File, error) { return nil, nil })}
-	n, err := l.connect(&catalogv1.Machine{}, &argonv1.Device{Id: "a", Disconnected: true, Mtu: 1400}, hypervisor.Tap)
-	if err != nil || n.Kind != hypervisor.Tap || n.MTU != 1400 {
+	h := &argonv1.Hardware{
+		Disks: []*argonv1.Device{{Id: "v"}}, Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Disconnected: true, Mtu: 1400}},
+	}
+	m := record.AsStarted(&catalogv1.Machine{
+		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a", NetworkId: "shop"}}},
+		Run:  &catalogv1.MachineRun{}, Assignment: &catalogv1.Assignment{ActiveHardware: h},
+	})
+	if nics := m.GetSpec().GetNetworks(); len(nics) != 1 {
+		t.Errorf("a clone would get the NICs %v", nics)
+	}
+	if n, err := l.connect(m, h.GetNetworks()[1], hypervisor.Tap); err != nil || n.Kind != hypervisor.Tap || n.MTU != 1400 {
 		t.Errorf("connect() = %+v, %v", n, err)
 	}
 }

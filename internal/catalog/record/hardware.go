@@ -131,10 +131,10 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	m.Spec.Cpus, m.Spec.MemoryBytes = h.GetCpus(), h.GetMemoryBytes()
 	wanted := m.GetSpec().GetNetworks()
 	m.Spec.VolumeIds, m.Run.Detaching, m.Spec.Networks = deviceIDs(h.GetDisks()), nil, nil
-	for _, mac := range deviceIDs(h.GetNetworks()) {
+	for _, mac := range deviceIDs(connectedNICs(h)) {
 		m.Spec.Networks = append(m.Spec.Networks, cmp.Or(InterfaceWithMAC(wanted, mac), &argonv1.NetworkInterface{Mac: mac}))
 	}
-	if len(h.GetNetworks()) == 0 { // An empty list in a spec would stand for one NIC with user-mode networking.
+	if len(m.GetSpec().GetNetworks()) == 0 { // An empty list in a spec would stand for one NIC with user-mode networking.
 		m.Spec.Networks = wanted
 	}
 	switch {
@@ -146,6 +146,11 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	return m
 }
 
+// connectedNICs omits the disconnected NICs, which exist only in the hardware and have no counterpart in any spec.
+func connectedNICs(h *argonv1.Hardware) []*argonv1.Device {
+	return slices.DeleteFunc(slices.Clone(h.GetNetworks()), (*argonv1.Device).GetDisconnected)
+}
+
 // HardwareAt returns the hardware that m's guest has when it resumes from checkpoint c. The
 // checkpoint belongs to m, or to the machine from which m was cloned.
 func HardwareAt(m *catalogv1.Machine, c *catalogv1.Checkpoint) *argonv1.Hardware {
@@ -154,7 +159,7 @@ func HardwareAt(m *catalogv1.Machine, c *catalogv1.Checkpoint) *argonv1.Hardware
 		return h
 	}
 	rename(h.GetDisks(), m.GetSpec().GetVolumeIds())
-	rename(h.GetNetworks(), macs(m))
+	rename(connectedNICs(h), macs(m))
 	return h
 }
 
