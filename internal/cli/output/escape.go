@@ -36,8 +36,8 @@ func Raw(w io.Writer) io.Writer {
 // EscapeLine escapes all control characters, so that the text cannot forge another line.
 func EscapeLine(text string) string { return escape(text, "") }
 
-// escape replaces C0 and C1 control characters with JSON-compatible escapes such as \u001b, except
-// for the characters in the "allowed" string. It replaces each byte of invalid UTF-8 with an escape
+// escape replaces C0, C1 and bidirectional control characters with JSON-compatible escapes such as \u001b,
+// except for the characters in the "allowed" string. It replaces each byte of invalid UTF-8 with an escape
 // such as \x9b.
 func escape(text, allowed string) string {
 	var b strings.Builder
@@ -47,7 +47,7 @@ func escape(text, allowed string) string {
 		switch {
 		case r == utf8.RuneError && size == 1:
 			fmt.Fprintf(&b, `\x%02x`, text[0])
-		case unicode.IsControl(r) && !strings.ContainsRune(allowed, r):
+		case unicode.In(r, unicode.Cc, unicode.Bidi_Control) && !strings.ContainsRune(allowed, r):
 			fmt.Fprintf(&b, `\u%04x`, r)
 		default:
 			b.WriteString(text[:size])

@@ -55,7 +55,9 @@ export const escapeInvisible = (text: string) =>
 
 /** Quotes a word for a shell. The result is safe to paste into a terminal. */
 export function shellQuote(word: string): string {
-  if (word !== escapeInvisible(word)) return `$'${escapeInvisible(word.replace(/['\\]/g, "\\$&"))}'`;
+  // A shell without $'...' strings, such as dash, would end the string at \'.
+  const escaped = word.replaceAll("\\", "\\\\").replaceAll("'", "\\x27");
+  if (word !== escapeInvisible(word)) return `$'${escapeInvisible(escaped)}'`;
   // Inside quotes, fish treats a backslash before a quote or another backslash as an escape.
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replace(/'|\\(?=['\\]|$)/g, "'\\$&'")}'`;
 }

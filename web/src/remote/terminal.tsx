@@ -14,6 +14,9 @@ import "./adopted-style";
 const encoder = new TextEncoder();
 /** The amount of output that identifies the position at which a serial console resumes. */
 const resumeBytes = 1024;
+/** The final bytes of the control sequences that xterm.js executes in a loop. A huge count would freeze the page. */
+const repeatedSequences = "LMSTbIZ";
+const maxRepeats = 1000;
 
 function useTerminal() {
   const ref = useRef<HTMLDivElement>(null);
@@ -32,6 +35,9 @@ function useTerminal() {
   useLayoutEffect(() => {
     const fit = new FitAddon();
     terminal.loadAddon(fit);
+    for (const final of repeatedSequences) {
+      terminal.parser.registerCsiHandler({ final }, ([count]) => Number(count) > maxRepeats); // true drops the sequence
+    }
     terminal.open(ref.current!);
     fit.fit();
     terminal.focus();
