@@ -2906,21 +2906,22 @@ components:
     Device:
       description: Device is a disk or NIC of a guest.
       properties:
-        disconnected:
-          description: The NIC has been removed from its network, but the guest has
-            not released it yet. It carries no traffic.
-          type: boolean
         id:
           description: The volume ID, or the NIC's MAC address.
           type: string
         mtu:
-          description: The MTU that a disconnected NIC still advertises to the guest,
-            or 0 if it advertises none.
+          description: The MTU that the removed NIC advertises to the guest, or 0
+            if it advertises none.
           format: uint32
           type: integer
         slot:
           format: uint32
           type: integer
+        userMode:
+          description: |-
+            A guest can keep a NIC that was removed from its machine. The following fields describe such a NIC, so that a live
+            migration or a resume can recreate it. It is disconnected, unless it has had user-mode networking.
+          type: boolean
       type: object
     DeviceBus:
       description: DeviceBus is the bus of a host device.

@@ -370,9 +370,12 @@ func TestSuspendFails(t *testing.T) {
 	}
 }
 
-// A resume is not retried forever if the saved memory is corrupted after it was verified.
-func TestCheckpointCorruptedAfterVerify(t *testing.T) {
-	for name, orStart := range map[string]bool{"explicit resume": false, "resume by policy": true} {
+// A resume is not retried forever if the saved memory is corrupted after it was verified. A resume by policy is not
+// retried after any failure.
+func TestCheckpointFailsAfterVerify(t *testing.T) {
+	for name, c := range map[string]struct{ orStart, damage bool }{
+		"explicit resume": {damage: true}, "resume by policy": {orStart: true, damage: true}, "hypervisor fails": {orStart: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			w := newTestCluster(t, "a")
 			w.create(1, "a")
@@ -383,15 +386,20 @@ func TestCheckpointCorruptedAfterVerify(t *testing.T) {
 			w.until("stopped", unassignedInState(stateStopped))
 			w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
-				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: orStart}
+				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: c.orStart}
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			w.until("checked", func(st *catalog.State) bool { return st.Machines.Get("m").GetRun().GetResume().GetVerified() })
-			w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
+			w.until("checked", func(st *catalog.State) bool {
+				run := st.Machines.Get("m").GetRun()
+				return run.GetDesired() == wantRunning && (run.GetResume() == nil || c.damage && run.GetResume().GetVerified())
+			})
+			if c.damage {
+				w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
+			}
 			w.hosts["a"].hypervisor.Fail(nil)
-			if orStart {
+			if c.orStart {
 				w.waitRunning(m.GetAssignment().GetEpoch())
 			} else {
 				w.until("stopped again", unassignedInState(stateStopped))

@@ -4752,9 +4752,10 @@ type Device struct {
 	// The volume ID, or the NIC's MAC address.
 	Id   string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Slot uint32 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
-	// The NIC has been removed from its network, but the guest has not released it yet. It carries no traffic.
-	Disconnected bool `protobuf:"varint,3,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
-	// The MTU that a disconnected NIC still advertises to the guest, or 0 if it advertises none.
+	// A guest can keep a NIC that was removed from its machine. The following fields describe such a NIC, so that a live
+	// migration or a resume can recreate it. It is disconnected, unless it has had user-mode networking.
+	UserMode bool `protobuf:"varint,3,opt,name=user_mode,json=userMode,proto3" json:"user_mode,omitempty"`
+	// The MTU that the removed NIC advertises to the guest, or 0 if it advertises none.
 	Mtu           uint32 `protobuf:"varint,4,opt,name=mtu,proto3" json:"mtu,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4804,9 +4805,9 @@ func (x *Device) GetSlot() uint32 {
 	return 0
 }
 
-func (x *Device) GetDisconnected() bool {
+func (x *Device) GetUserMode() bool {
 	if x != nil {
-		return x.Disconnected
+		return x.UserMode
 	}
 	return false
 }
@@ -5878,11 +5879,11 @@ const file_argon_v1_machine_proto_rawDesc = "" +
 	"\n" +
 	"cpu_vendor\x18\x10 \x01(\tR\tcpuVendor\x12\x1a\n" +
 	"\brevision\x18\x11 \x01(\rR\brevision\x12:\n" +
-	"\facceleration\x18\x12 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\"b\n" +
+	"\facceleration\x18\x12 \x01(\x0e2\x16.argon.v1.AccelerationR\facceleration\"[\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
-	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\"\n" +
-	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\x12\x10\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x1b\n" +
+	"\tuser_mode\x18\x03 \x01(\bR\buserMode\x12\x10\n" +
 	"\x03mtu\x18\x04 \x01(\rR\x03mtu\"\xbe\x02\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12 \n" +

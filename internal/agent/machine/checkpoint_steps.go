@@ -23,7 +23,6 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
-	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
@@ -260,29 +259,26 @@ func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io
 	return totals, nil
 }
 
-// memoryTimeout bounds the time to create and attach a checkpoint's memory volume.
+// memoryTimeout bounds the wait for a checkpoint's memory volume, and then the time to attach it.
 const memoryTimeout = time.Minute
 
-// connectMemory attaches a checkpoint's memory volume on this server. It first waits until all
-// replicas are created, because a replica that is created after the attach would need a resync.
+// connectMemory attaches a checkpoint's memory volume on this server. For a new volume, it first waits for the replicas,
+// because one that is created after the attachment needs a resync. It does not depend on a server that fails to do so.
 func (cp *checkpoints) connectMemory(ctx context.Context, c *catalogv1.Checkpoint) (*volume.Connection, error) {
-	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
+	creating, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()
-	err := cp.await(ctx, func(st *catalog.State) (bool, error) {
+	err := cp.await(creating, func(st *catalog.State) (bool, error) {
 		v := st.Volumes.Get(c.GetMemoryVolumeId())
 		if v == nil || v.GetRemoving() {
 			return false, errors.New("the checkpoint's memory volume was removed")
 		}
-		for _, r := range v.GetReplicas() {
-			if r.GetState() == argonv1.ReplicaState_REPLICA_STATE_CREATING && placement.Alive(st, r.GetServerId()) {
-				return false, nil
-			}
-		}
-		return driver.For(v).Created(st, v), nil
+		return v.GetEpoch() > 0 || driver.For(v).Created(st, v), nil
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		return nil, fmt.Errorf("wait for memory volume: %w", err)
 	}
+	ctx, cancel = context.WithTimeout(ctx, memoryTimeout)
+	defer cancel()
 	for {
 		conn, err := cp.volumes.Connect(ctx, c.GetMemoryVolumeId())
 		if err == nil {

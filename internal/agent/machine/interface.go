@@ -27,10 +27,11 @@ func (l *launcher) plug(spec *hypervisor.Spec, m *catalogv1.Machine, h *argonv1.
 	return nil
 }
 
-// connect sets up one NIC. A NIC that has never been in a network uses the hypervisor's user-mode networking.
+// connect sets up one NIC. An interface that is in no network uses the hypervisor's user-mode networking. A NIC that
+// the machine no longer has is disconnected.
 func (l *launcher) connect(m *catalogv1.Machine, d *argonv1.Device, kind hypervisor.NetworkKind) (n hypervisor.Network, err error) {
 	switch nic := record.InterfaceWithMAC(m.GetSpec().GetNetworks(), d.GetId()); {
-	case d.GetDisconnected():
+	case nic == nil && !d.GetUserMode():
 		n, err = l.networks.Plug(m, &argonv1.NetworkInterface{Mac: d.GetId()}, kind)
 		n.MTU = int(d.GetMtu())
 	case nic.GetNetworkId() != "":

@@ -73,7 +73,7 @@ func TestPlugAfterEjection(t *testing.T) {
 func TestPlugDisconnectedNIC(t *testing.T) {
 	l := &launcher{networks: fakeNetworks(func(string) (*os.File, error) { return nil, nil })}
 	h := &argonv1.Hardware{
-		Disks: []*argonv1.Device{{Id: "v"}}, Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Disconnected: true, Mtu: 1400}},
+		Disks: []*argonv1.Device{{Id: "v"}}, Networks: []*argonv1.Device{{Id: "a"}, {Id: "b", Mtu: 1400}},
 	}
 	m := record.AsStarted(&catalogv1.Machine{
 		Spec: &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{Mac: "a", NetworkId: "shop"}}},

@@ -77,6 +77,7 @@ func (cp *checkpoints) withMemory(
 		defer cp.table.setActivity(m.GetMeta().GetId(), "")
 		err = use(&progressReader{
 			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), lastReport: cp.Now(),
+			limit: 2 * workload.MemoryVolumeBytes(record.AsStarted(c.GetMachine())),
 			report: func(progress string) {
 				cp.table.setActivity(m.GetMeta().GetId(),
 					fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, progress))
@@ -95,13 +96,17 @@ type progressReader struct {
 	now         func() time.Time
 	report      func(progress string)
 	done, total uint64
-	lastReport  time.Time
+	// limit is the size beyond which the image must be forged. A small stream can decompress to terabytes.
+	limit      uint64
+	lastReport time.Time
 }
 
 // Read implements io.Reader.
 func (f *progressReader) Read(p []byte) (int, error) {
 	n, err := f.Reader.Read(p)
-	f.done += uint64(n)
+	if f.done += uint64(n); f.done > f.limit {
+		return 0, fmt.Errorf("%w: it is larger than the machine's memory", checkpoint.ErrDamaged)
+	}
 	if now := f.now(); now.Sub(f.lastReport) >= reconcile.ProgressInterval {
 		f.lastReport = now
 		f.report(fmt.Sprintf("%s of %s", humanize.IBytes(f.done), humanize.IBytes(f.total)))
@@ -218,9 +223,9 @@ func (cp *checkpoints) restore(ctx context.Context, m *catalogv1.Machine, c *cat
 			err = errors.Join(err, g.handle.Kill(context.WithoutCancel(ctx)))
 		}
 		cp.launcher.cleanUp(g)
-		var permanent unusableError
-		if errors.As(err, &permanent) { // The memory was corrupted after verification.
-			return cp.refuse(ctx, m, permanent)
+		// The memory can be corrupted after verification. A failover must not keep trying to load it for any reason.
+		if errors.As(err, new(unusableError)) || m.GetRun().GetResume().GetBootOnFailure() && ctx.Err() == nil {
+			return cp.refuse(ctx, m, err)
 		}
 		return fmt.Errorf("resume from checkpoint %s: %w", c.GetMeta().GetName(), err)
 	}

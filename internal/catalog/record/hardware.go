@@ -120,7 +120,8 @@ func EffectiveHardware(m *catalogv1.Machine) *argonv1.Hardware {
 
 // AsStarted returns a machine record that describes the guest as it is currently running. The
 // record omits spec changes that are in progress or that await a restart. This matters for a new
-// guest that takes over this guest's memory, because both guests must have the same hardware.
+// guest that takes over this guest's memory, because both guests must have the same hardware. A removed NIC that
+// the guest has kept appears only in the active hardware, and not in the spec.
 func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m
@@ -131,8 +132,10 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	m.Spec.Cpus, m.Spec.MemoryBytes = h.GetCpus(), h.GetMemoryBytes()
 	wanted := m.GetSpec().GetNetworks()
 	m.Spec.VolumeIds, m.Run.Detaching, m.Spec.Networks = deviceIDs(h.GetDisks()), nil, nil
-	for _, mac := range deviceIDs(connectedNICs(h)) {
-		m.Spec.Networks = append(m.Spec.Networks, cmp.Or(InterfaceWithMAC(wanted, mac), &argonv1.NetworkInterface{Mac: mac}))
+	for _, d := range h.GetNetworks() {
+		if nic := InterfaceWithMAC(wanted, d.GetId()); nic != nil {
+			m.Spec.Networks = append(m.Spec.Networks, nic)
+		}
 	}
 	if len(m.GetSpec().GetNetworks()) == 0 { // An empty list in a spec would stand for one NIC with user-mode networking.
 		m.Spec.Networks = wanted
@@ -146,11 +149,6 @@ func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	return m
 }
 
-// connectedNICs omits the disconnected NICs, which exist only in the hardware and have no counterpart in any spec.
-func connectedNICs(h *argonv1.Hardware) []*argonv1.Device {
-	return slices.DeleteFunc(slices.Clone(h.GetNetworks()), (*argonv1.Device).GetDisconnected)
-}
-
 // HardwareAt returns the hardware that m's guest has when it resumes from checkpoint c. The
 // checkpoint belongs to m, or to the machine from which m was cloned.
 func HardwareAt(m *catalogv1.Machine, c *catalogv1.Checkpoint) *argonv1.Hardware {
@@ -159,7 +157,8 @@ func HardwareAt(m *catalogv1.Machine, c *catalogv1.Checkpoint) *argonv1.Hardware
 		return h
 	}
 	rename(h.GetDisks(), m.GetSpec().GetVolumeIds())
-	rename(connectedNICs(h), macs(m))
+	removed := func(d *argonv1.Device) bool { return !slices.Contains(macs(c.GetMachine()), d.GetId()) }
+	rename(slices.DeleteFunc(slices.Clone(h.GetNetworks()), removed), macs(m))
 	return h
 }
 

@@ -221,24 +221,19 @@ func checkSize(h *argonv1.Hardware, known []*argonv1.Hardware) error {
 	return nil
 }
 
-// checkNICs rejects a NIC that does not appear in any of the machine's known hardware configurations, and one that is
-// no longer marked as disconnected. After a live migration, the target server would connect such a NIC to user-mode
-// networking. That would bypass the machine's networks and firewall.
+// checkNICs rejects a NIC that does not appear in any of the machine's known hardware configurations. It could otherwise
+// get user-mode networking after a live migration, which would bypass the machine's networks and firewall.
 func checkNICs(h *argonv1.Hardware, known []*argonv1.Hardware) error {
-	nics := map[string]*argonv1.Device{}
+	var nics []*argonv1.Device
 	for _, k := range known {
-		for _, d := range k.GetNetworks() {
-			if !nics[d.GetId()].GetDisconnected() {
-				nics[d.GetId()] = d
-			}
-		}
+		nics = append(nics, k.GetNetworks()...)
 	}
 	for _, d := range h.GetNetworks() {
-		switch was := nics[d.GetId()]; {
-		case was == nil:
+		same := func(k *argonv1.Device) bool {
+			return k.GetId() == d.GetId() && k.GetUserMode() == d.GetUserMode() && k.GetMtu() == d.GetMtu()
+		}
+		if !slices.ContainsFunc(nics, same) {
 			return denied("add NIC %.64q to the guest", d.GetId())
-		case d.GetDisconnected() != was.GetDisconnected() || d.GetMtu() != was.GetMtu():
-			return denied("connect or disconnect NIC %s", d.GetId())
 		}
 	}
 	return nil

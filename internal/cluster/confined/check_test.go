@@ -65,7 +65,7 @@ func fixture() *catalog.State {
 	st.Checkpoints.Put("taking", &checkpoint{Meta: meta("taking"), MachineId: "m-me", State: checkpointTaking, ServerId: "me"})
 	addMachine("stopped", &catalogv1.Assignment{LastServerId: "me"})
 	addMachine("unplugging", &catalogv1.Assignment{
-		ServerId: "me", ActiveHardware: &argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a", Disconnected: true}}},
+		ServerId: "me", ActiveHardware: &argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a", Mtu: 1400}}},
 	})
 	addMachine("sized", &catalogv1.Assignment{ServerId: "me"})
 	st.Machines.Get("sized").Spec = &argonv1.MachineSpec{Cpus: 1, MaxCpus: 4, MemoryBytes: 100 << 20, MaxMemoryBytes: 400 << 20}
@@ -190,8 +190,8 @@ func TestCheckUpdate(t *testing.T) {
 		}), "add volume"},
 		{"a NIC of the machine in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:01"}}})), ""},
 		{"another NIC in the guest", m("sized", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "52:54:00:00:00:02"}}})), "add NIC"},
-		{"keeping a removed NIC", m("unplugging", guest(&argonv1.Hardware{Seed: true, Networks: []*argonv1.Device{{Id: "a", Disconnected: true}}})), ""},
-		{"reconnecting a removed NIC", m("unplugging", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a"}}})), "connect"},
+		{"keeping a removed NIC", m("unplugging", guest(&argonv1.Hardware{Seed: true, Networks: []*argonv1.Device{{Id: "a", Mtu: 1400}}})), ""},
+		{"a user-mode NIC", m("unplugging", guest(&argonv1.Hardware{Networks: []*argonv1.Device{{Id: "a", Mtu: 1400, UserMode: true}}})), "add NIC"},
 		{"a guest as large as its spec allows", m("sized", guest(&argonv1.Hardware{Cpus: 4, MaxCpus: 4, MemoryBytes: 400 << 20, MaxMemoryBytes: 400 << 20, BootMemoryBytes: 100 << 20})), ""},
 		{"a guest that was started before its spec shrank", m("shrunk", guest(&argonv1.Hardware{Cpus: 8, MemoryBytes: 800 << 20, Seed: true})), ""},
 		{"a known CPU model", m("sized", guest(&argonv1.Hardware{CpuModel: "EPYC-Rome"})), ""},

@@ -79,17 +79,20 @@ func hotplugNetworks(st *catalog.State, m, old *catalogv1.Machine) error {
 		}
 	}
 	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), wanted, nil, busy...)
-	disconnectRemovedNICs(st, m, had)
+	describeRemovedNICs(st, m, had)
 	return checkNetworksReachable(st, m)
 }
 
-// disconnectRemovedNICs marks the guest's NICs that have left their networks. A guest can keep such a NIC. After a live
-// migration or a resume, it then needs an identical device, even if the network no longer exists.
-func disconnectRemovedNICs(st *catalog.State, m *catalogv1.Machine, had []*argonv1.NetworkInterface) {
+// describeRemovedNICs records how the removed NICs look to the guest, which may keep them. After a live migration or a
+// resume, it needs identical devices, even if their networks no longer exist.
+func describeRemovedNICs(st *catalog.State, m *catalogv1.Machine, had []*argonv1.NetworkInterface) {
 	for _, d := range m.GetAssignment().GetActiveHardware().GetNetworks() {
-		networkID := record.InterfaceWithMAC(had, d.GetId()).GetNetworkId()
-		if networkID != "" && record.InterfaceWithMAC(m.GetSpec().GetNetworks(), d.GetId()) == nil {
-			d.Disconnected, d.Mtu = true, uint32(layout.AdvertisedMTU(st.Networks.Get(networkID)))
+		switch nic := record.InterfaceWithMAC(had, d.GetId()); {
+		case nic == nil, record.InterfaceWithMAC(m.GetSpec().GetNetworks(), d.GetId()) != nil:
+		case nic.GetNetworkId() == "":
+			d.UserMode = true
+		default:
+			d.Mtu = uint32(layout.AdvertisedMTU(st.Networks.Get(nic.GetNetworkId())))
 		}
 	}
 }
