@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/api/argon/v1/argonv1connect"
 	"github.com/argon-cluster/argon/internal/auth/authz"
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -190,6 +191,17 @@ func TestMemberCannotSupplyAReservedApp(t *testing.T) {
 	editor.fails("a volume of an app with devices", "CreateVolume", `{"name": "state", "sizeBytes": 1073741824}`)
 	w.root.ok("GrantRole", `{"user": "editor", "binding": {"role": %d, "project": "default"}}`, authz.Editor)
 	editor.in("default").fails("message bus", "CreateVolume", `{"name": "bus-default", "labels": {"bus-data": ""}, "sizeBytes": 1073741824}`)
+}
+
+func TestMembersImagesAreRestricted(t *testing.T) {
+	w := newTenants(t)
+	for name, caller := range map[string]actor{"members": w.member("editor", authz.Editor, "shop"), "admins": w.root.in("shop")} {
+		w.images = argonv1connect.NewImageServiceClient(caller, caller.server.URL)
+		i, err := w.importImage(&argonv1.ImportImageRequest_Header{Name: name, Format: "raw"}, disk(resource.MiB))
+		if err != nil || i.GetRestricted() != (name == "members") {
+			t.Errorf("image %s: restricted = %t: %v", name, i.GetRestricted(), err)
+		}
+	}
 }
 
 func TestEachLogCountsTowardTheBudget(t *testing.T) {

@@ -34,6 +34,10 @@ func TestRouteGrants(t *testing.T) {
 	editor.ok("CreateResource", "{%s}", route("a", "www.example.com", "/a", site))
 	editor.fails("already serves", "CreateResource", "{%s}", route("b", "www.example.com", "/A/", site))
 	editor.fails("has not granted", "UpdateResource", "{%s}", route("a", "example.org", "", site))
+	w.root.in("shop").ok("CreateResource", "{%s}", route("admins", "example.org", "", site))
+	editor.fails("has not granted", "UpdateResource", "{%s}", route("admins", "b.example.com", "", site))
+	editor.fails("has not granted", "DeleteResource", `{"kind": "route", "name": "admins"}`)
+	w.root.in("shop").ok("DeleteResource", `{"kind": "route", "name": "admins"}`)
 	editor.fails("used by route shop/a", "DeleteResource", `{"kind": "app", "name": "site"}`)
 	w.root.fails("another project", "CreateResource", "{%s}", route("b", "www.example.com", "/b", web))
 

@@ -258,6 +258,16 @@ func TestCheckUpdate(t *testing.T) {
 	}
 }
 
+func TestPrimaryCannotPostdateASnapshot(t *testing.T) {
+	was := &volume{Generation: 5, Snapshots: []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}}}
+	is, next := proto.CloneOf(was), proto.CloneOf(was)
+	is.Snapshots[0].State, is.Snapshots[0].Generation = argonv1.SnapshotState_SNAPSHOT_STATE_READY, 6
+	primary(was, is, next)
+	if got := next.Snapshots[0].GetGeneration(); got != 5 {
+		t.Errorf("the snapshot may have generation %d, want that of its volume", got)
+	}
+}
+
 func TestCheckUpdateRevisions(t *testing.T) {
 	st := fixture()
 	at := func(id string, revision int64) named {
