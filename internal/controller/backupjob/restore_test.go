@@ -121,10 +121,10 @@ func TestServiceWarnsOfOmittedVolume(t *testing.T) {
 
 func TestOnlyAnIncompleteUpdateKeepsItsRollbackTarget(t *testing.T) {
 	history := []*argonv1.AppRevision{{Revision: 1}, {Revision: 2}, {Revision: 3, Failure: "crashed"}}
-	if got := rollbackTarget(&catalogv1.App{History: history, Unverified: true}); len(got) != 1 || got[0].GetRevision() != 2 {
+	if got := backupplan.RollbackTarget(&catalogv1.App{History: history, Unverified: true}); len(got) != 1 || got[0].GetRevision() != 2 {
 		t.Errorf("during an update: got %v, want revision 2", got)
 	}
-	if got := rollbackTarget(&catalogv1.App{History: history}); got != nil {
+	if got := backupplan.RollbackTarget(&catalogv1.App{History: history}); got != nil {
 		t.Errorf("after an update: got %v", got)
 	}
 }
