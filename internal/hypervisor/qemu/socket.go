@@ -86,11 +86,28 @@ func (mg *migrator) relay(remotes []net.Conn) (stopAccepting func(), err error) 
 			}
 			remote := remotes[0]
 			remotes = remotes[1:]
-			mg.spawn(func(ctx context.Context) { splice.Join(ctx, local, remote) })
+			mg.spawn(func(ctx context.Context) { splice.Join(ctx, &replyLimiter{UnixConn: local.(*net.UnixConn)}, remote) })
 		}
 	})
 	return func() {
 		_ = socket.Close()
 		accepting.Wait()
 	}, nil
+}
+
+// maxReplyBytes is far more than the few acknowledgements that the target of a migration sends.
+const maxReplyBytes = 64 << 10
+
+// replyLimiter is a connection to the source of a migration that accepts maxReplyBytes. QEMU queues any number of page
+// requests from a hostile target, and would be killed at its memory limit.
+type replyLimiter struct {
+	*net.UnixConn
+	written int
+}
+
+func (c *replyLimiter) Write(p []byte) (int, error) {
+	if c.written += len(p); c.written > maxReplyBytes {
+		return 0, errors.New("the migration's target has sent too much data")
+	}
+	return c.UnixConn.Write(p)
 }

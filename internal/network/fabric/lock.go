@@ -38,23 +38,3 @@ func setLocked(port netlink.Link, locked bool) error {
 	}
 	return nil
 }
-
-// ignoreLinkLocalSources keeps a bridge from learning the source addresses of the frames to 01:80:c2:00:00:0X
-// (no_linklocal_learn in ip-link(8)). Those frames bypass the bridge's hooks, and so the rules against spoofing. A guest
-// could otherwise claim any MAC address, or any number of them.
-func ignoreLinkLocalSources(bridge netlink.Link) error {
-	const noLinkLocalLearn = 1 << 0 // BR_BOOLOPT_NO_LL_LEARN
-	msg := nl.NewIfInfomsg(unix.AF_UNSPEC)
-	msg.Index = int32(bridge.Attrs().Index)
-	valueAndMask := slices.Concat(nl.Uint32Attr(noLinkLocalLearn), nl.Uint32Attr(noLinkLocalLearn))
-	info := nl.NewRtAttr(unix.IFLA_LINKINFO, nil)
-	info.AddRtAttr(unix.IFLA_INFO_KIND, nl.NonZeroTerminated("bridge"))
-	info.AddRtAttr(unix.IFLA_INFO_DATA, nil).AddRtAttr(unix.IFLA_BR_MULTI_BOOLOPT, valueAndMask)
-	req := nl.NewNetlinkRequest(unix.RTM_NEWLINK, unix.NLM_F_ACK)
-	req.AddData(msg)
-	req.AddData(info)
-	if _, err := req.Execute(unix.NETLINK_ROUTE, 0); err != nil {
-		return fmt.Errorf("set no_linklocal_learn on bridge %s: %w", bridge.Attrs().Name, err)
-	}
-	return nil
-}

@@ -204,8 +204,6 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	priority := nftables.ChainPriority(-300)
 	spoken := filterChain(c, t, "spoken", nftables.ChainHookPrerouting, &priority)
 	spoken.add(join(not(from(taps)), accept))
-	// A bridge without STP forwards BPDUs, and a switch with BPDU guard would then disable the server's port.
-	spoken.add(join(exprs{destinationMAC.load(1), equals([]byte{0x01, 0x80, 0xc2, 0, 0, 0})}, drop))
 	spoken.add(flood...)
 	for _, n := range networks {
 		for _, m := range n.LocalMembers() {

@@ -19,12 +19,11 @@ import (
 
 // The packet fields that the rules inspect.
 var (
-	source6        = packetField{networkHeader, 8, 16}
-	destinationMAC = packetField{linkHeader, 0, 6}
-	sourceMAC      = packetField{linkHeader, 6, 6}
-	ndpTarget      = packetField{transportHeader, 8, 16} // the target address of a solicitation or advertisement
-	ndpOption      = packetField{transportHeader, 24, 2} // the type and length of the first option
-	ndpOptionMAC   = packetField{transportHeader, 26, 6} // the link-layer address in that option
+	source6      = packetField{networkHeader, 8, 16}
+	sourceMAC    = packetField{linkHeader, 6, 6}
+	ndpTarget    = packetField{transportHeader, 8, 16} // the target address of a solicitation or advertisement
+	ndpOption    = packetField{transportHeader, 24, 2} // the type and length of the first option
+	ndpOptionMAC = packetField{transportHeader, 26, 6} // the link-layer address in that option
 )
 
 // Neighbour discovery message types.
