@@ -14,7 +14,7 @@ import (
 )
 
 // TestBridgedNetwork checks that machines join the physical network behind a host bridge, and that
-// the bridge keeps its address and its MTU.
+// the bridge itself is unchanged.
 func TestBridgedNetwork(t *testing.T) {
 	s, desk := newServer(t, "192.0.2.1"), &guest{networktest.NewHost(t), layout.Member{Machine: "desk", MAC: "52:54:00:00:00:09", Addresses: []netip.Addr{netip.MustParseAddr("10.7.0.9")}}}
 	networktest.Connect(s.Host, networktest.End{Name: "eth1", MAC: "fa:00:00:00:00:01", MTU: 9000}, desk.Host, networktest.End{Name: "eth0", Address: "10.7.0.9/24"})

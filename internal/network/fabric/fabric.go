@@ -25,6 +25,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/network/ingress"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -315,7 +316,11 @@ func (f *Fabric) lockHost() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("open netlink handle: %w", err), sole.Close())
 	}
-	f.hostLock, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID)
+	guard, err := ingress.NewGuard()
+	if err != nil {
+		f.opts.Log.Warn("guests can evade anti-spoofing and firewall rules on this kernel", "err", err)
+	}
+	f.hostLock, f.kernel = sole, newKernel(handle, f.opts.Address, f.opts.ServerID, guard)
 	return nil
 }
 

@@ -106,7 +106,7 @@ func TestStaleProxyEntries(t *testing.T) {
 		return netlink.NeighAdd(other)
 	})
 	o.machine.stop()
-	s.fabric.kernel = newKernel(s.fabric.kernel.handle, "192.0.2.1", "192.0.2.1")
+	s.fabric.kernel = newKernel(s.fabric.kernel.handle, "192.0.2.1", "192.0.2.1", s.fabric.kernel.guard)
 	o.applyOn(0, false)
 	s.Do(func() error {
 		told, err := s.fabric.kernel.removeStaleProxies(map[netip.Addr]string{o.floatingIP: "br0"})

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/vishvananda/netlink"
+
 	"github.com/argon-cluster/argon/internal/network/filter"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -34,14 +36,18 @@ func TestForgedVXLANFrames(t *testing.T) {
 		return err
 	})
 	defer conn.Close()
+	send := func(frame []byte) {
+		if _, err := conn.Write(append(binary.BigEndian.AppendUint32([]byte{8, 0, 0, 0}, n.Number<<8), frame...)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	inject := func(src, dst string, payload []byte) {
 		from, err1 := net.ParseMAC(src)
 		to, err2 := net.ParseMAC(dst)
-		header := binary.BigEndian.AppendUint32([]byte{8, 0, 0, 0}, n.Number<<8)
-		_, err := conn.Write(slices.Concat(header, to, from, []byte{0x88, 0xb5}, payload))
-		if err := errors.Join(err1, err2, err); err != nil {
+		if err := errors.Join(err1, err2); err != nil {
 			t.Fatal(err)
 		}
+		send(slices.Concat(to, from, []byte{0x88, 0xb5}, payload))
 	}
 	admitOutside := []layout.Rule{{Allow: true, Anyone: true}}
 	for _, tt := range []struct {
@@ -74,4 +80,23 @@ func TestForgedVXLANFrames(t *testing.T) {
 			t.Errorf("%s: the forged frame was delivered", tt.name)
 		}
 	}
+
+	// The bridge passes a link-local frame to the host as if the tunnel had received it for itself.
+	s.Do(func() error {
+		return errors.Join(writeSysctl("/proc/sys/net/ipv4/conf/all/rp_filter", "0"),
+			writeSysctl("/proc/sys/net/ipv4/conf/"+n.Tunnel()+"/rp_filter", "0"))
+	})
+	const sender, forgedIP = "\x52\x54\x00\x00\x00\x04", "\xc0\x00\x02\x63"
+	const arp = "\x08\x06\x00\x01\x08\x00\x06\x04\x00\x01" + sender + forgedIP + sender + "\xc0\x00\x02\x01"
+	gotMarker := web.Capture("eth0", []byte("last marker"))
+	send([]byte("\x01\x80\xc2\x00\x00\x0e" + sender + arp))
+	inject(far.MAC, web.MAC, []byte("last marker"))
+	until(t, "the valid frame arrives", gotMarker)
+	s.Do(func() error {
+		list, err := netlink.NeighList(0, netlink.FAMILY_V4)
+		if slices.ContainsFunc(list, func(n netlink.Neigh) bool { return n.IP.Equal(net.IP(forgedIP)) }) {
+			t.Error("a link-local frame from the tunnel has reached the host")
+		}
+		return err
+	})
 }

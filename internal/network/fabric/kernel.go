@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/network/ingress"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/netdump"
 )
@@ -25,6 +26,7 @@ type kernel struct {
 	handle   *netlink.Handle
 	local    net.IP
 	serverID string
+	guard    ingress.Guard
 	// mark is the alias prefix of every device that this server has created.
 	mark string
 	// installed caches each device's FDB and neighbour entries, by interface index. A recreated
@@ -42,11 +44,11 @@ type kernel struct {
 	claimed map[netip.Addr]string
 }
 
-func newKernel(h *netlink.Handle, address, serverID string) *kernel {
+func newKernel(h *netlink.Handle, address, serverID string, guard ingress.Guard) *kernel {
 	return &kernel{
 		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID), learning: map[int]bool{},
 		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{},
-		announced: map[netip.Addr]announcement{},
+		announced: map[netip.Addr]announcement{}, guard: guard,
 	}
 }
 
@@ -304,10 +306,9 @@ func (k *kernel) attachTaps(
 		if tap.Attrs().MasterIndex == bridge.Attrs().Index {
 			continue
 		}
-		err := errors.Join(ignoreLinkLocalSources(bridge), k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
+		err := errors.Join(k.guard.Protect(tap), k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
 		if err == nil {
-			// If the bridge runs STP, a guest must not become its root.
-			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), k.handle.LinkSetRootBlock(tap, true), set(tap), k.handle.LinkSetUp(tap))
+			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), set(tap), k.handle.LinkSetUp(tap))
 		}
 		if err != nil {
 			return fmt.Errorf("device %s of machine %s: %w", m.Tap, m.Machine, err)

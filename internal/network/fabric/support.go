@@ -1,9 +1,12 @@
 package fabric
 
 import (
+	"errors"
+	"log/slog"
 	"net/netip"
 	"os"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/nsenter"
@@ -20,7 +23,7 @@ func CheckSupport(protect func([]layout.Network) error) error {
 }
 
 func tryNetwork(protect func([]layout.Network) error) error {
-	f := New(Options{Protect: protect, Encrypt: func([]layout.Network) error { return nil }})
+	f := New(Options{Protect: protect, Encrypt: func([]layout.Network) error { return nil }, Log: slog.New(slog.DiscardHandler)})
 	defer f.close()
 	subnet := netip.MustParsePrefix("10.0.0.0/24")
 	trial := layout.Network{
@@ -45,5 +48,9 @@ func tryNetwork(protect func([]layout.Network) error) error {
 	if err != nil {
 		return err
 	}
-	return closeAll(tap)
+	device, err := netlink.LinkByName(layout.TapName("trial", ""))
+	if err == nil {
+		err = f.kernel.guard.Protect(device)
+	}
+	return errors.Join(err, closeAll(tap))
 }

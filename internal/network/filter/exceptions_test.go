@@ -40,7 +40,6 @@ func TestExceptions(t *testing.T) {
 		{"allowed addresses", vrrp, arp(virtualMAC, "", virtualIP), true, false},
 		{"other IP", vrrp, arp(virtualMAC, "", otherIP), false, true},
 		{"no anti-spoofing", anything, arp(virtualMAC, "", otherIP), true, false},
-		{"BPDU", anything, "\x01\x80\xc2\x00\x00\x00" + arp(ownMAC, "", ownIP)[6:], false, false},
 		{"tag without anti-spoofing", anything, arp(ownMAC, vlan10, ownIP), false, true},
 		{"VLAN of both", trunk, arp(ownMAC, vlan10, otherIP), true, false},
 		{"VLAN of the sender", trunk, arp(ownMAC, vlan11, ownIP), false, false},

@@ -239,12 +239,12 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 	return nil
 }
 
-// dropUnbridged drops the packets that enter the host's stack from a tap instead of its bridge, because no other rule has
-// seen them. A bridge passes on the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1) in that way. In the ARP family,
-// the input hook has the number of the prerouting hook.
+// dropUnbridged drops the packets that enter the host's stack from a tap or a tunnel instead of its bridge, because no other
+// rule has seen them. A bridge passes on the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1) in that way. In the ARP
+// family, the input hook has the number of the prerouting hook.
 func dropUnbridged(c *nftables.Conn, t *nftables.Table) {
 	beforeDefrag := *nftables.ChainPriorityConntrackDefrag - 1
-	filterChain(c, t, "unbridged", nftables.ChainHookPrerouting, &beforeDefrag).add(join(from(taps), drop))
+	filterChain(c, t, "unbridged", nftables.ChainHookPrerouting, &beforeDefrag).add(join(from(taps), drop), join(from(vxlans), drop))
 }
 
 // senderKey returns the set key for a tap, MAC address and IP address. Each field is padded to

@@ -13,11 +13,11 @@ import (
 	"os"
 	"slices"
 
-	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/network/ingress"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -65,17 +65,18 @@ func (q *Queue) add(name string, frames int) error {
 		return err
 	}
 	release := asm.Instructions{asm.Mov.Imm(asm.R2, releasedMark), asm.StoreMem(asm.R1, markOffset, asm.R2, asm.Word)}
-	if err := setFilter(holder, append(release, redirect(guest, unix.BPF_F_INGRESS)...)); err != nil {
+	if err := ingress.Attach(holder, ingress.StageHold, append(release, redirect(guest, unix.BPF_F_INGRESS)...)); err != nil {
 		return err
 	}
 	passReleased := asm.Instructions{
 		asm.LoadMem(asm.R2, asm.R1, markOffset, asm.Word),
 		asm.JNE.Imm(asm.R2, releasedMark, "redirect"),
-		asm.Mov.Imm(asm.R0, 0), // This is both the empty mark and TC_ACT_OK.
-		asm.StoreMem(asm.R1, markOffset, asm.R0, asm.Word),
+		asm.Mov.Imm(asm.R2, 0),
+		asm.StoreMem(asm.R1, markOffset, asm.R2, asm.Word),
+		asm.Mov.Imm(asm.R0, ingress.Continue),
 		asm.Return(),
 	}
-	return setFilter(guest, append(passReleased, redirect(holder, 0)...))
+	return ingress.Attach(guest, ingress.StageHold, append(passReleased, redirect(holder, 0)...))
 }
 
 // createTap creates a device that lasts until fd is closed, and on which the host sends nothing.
@@ -107,39 +108,14 @@ func redirect(to netlink.Link, flags int32) asm.Instructions {
 	}
 }
 
-func clsact(link netlink.Link) netlink.Qdisc {
-	return &netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
-		LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
-	}}
-}
-
-// setFilter runs a program for each frame that a device receives. A tcx link would end with this process.
-func setFilter(link netlink.Link, code asm.Instructions) error {
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "argon_hold", Type: ebpf.SchedCLS, Instructions: code, License: "MIT"})
-	if err != nil {
-		return fmt.Errorf("load a tc filter: %w", err)
-	}
-	defer program.Close()
-	if err := netlink.QdiscReplace(clsact(link)); err != nil {
-		return fmt.Errorf("add a clsact qdisc: %w", err)
-	}
-	attributes := netlink.FilterAttrs{
-		LinkIndex: link.Attrs().Index, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Priority: 1, Protocol: unix.ETH_P_ALL,
-	}
-	if err := netlink.FilterReplace(&netlink.BpfFilter{FilterAttrs: attributes, Fd: program.FD(), DirectAction: true}); err != nil {
-		return fmt.Errorf("add a tc filter: %w", err)
-	}
-	return nil
-}
-
 // End lets the frames from the given devices pass again. It skips devices that are not held, or do not exist.
 func End(devices []string) error {
 	for _, name := range devices {
 		link, err := netlink.LinkByName(name)
 		if err == nil {
-			err = netlink.QdiscDel(clsact(link))
+			err = ingress.Detach(link, ingress.StageHold)
 		}
-		if err != nil && !errors.As(err, new(netlink.LinkNotFoundError)) && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
+		if err != nil && !errors.As(err, new(netlink.LinkNotFoundError)) {
 			return fmt.Errorf("stop holding the packets from device %s: %w", name, err)
 		}
 	}

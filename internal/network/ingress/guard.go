@@ -1,0 +1,114 @@
+package ingress
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// These are offsets in a frame. The kernel has already removed its VLAN tag.
+const (
+	etherType     = 12
+	networkHeader = 14
+	ipv4Fragment  = networkHeader + 6
+	ipv4Protocol  = networkHeader + 9
+	ipv6Next      = networkHeader + 6
+	ipv6Payload   = networkHeader + 40
+)
+
+// These registers keep their values across calls and loads from the frame. Such loads require the frame in R6.
+const (
+	frame    = asm.R6
+	offset   = asm.R7
+	protocol = asm.R8
+	scratch  = asm.R9
+)
+
+// Guard drops the frames with which a workload could evade the rules of package filter.
+type Guard struct{ code asm.Instructions }
+
+// NewGuard returns a Guard for the running kernel. If it cannot check offloaded checksums there, it returns an error
+// together with a Guard that makes all other checks.
+func NewGuard() (Guard, error) {
+	fields, err := locateFields()
+	if err == nil {
+		g := guardWith(dropMisplacedChecksum(fields))
+		var program *ebpf.Program
+		if program, err = load(g.code); err == nil { // A kernel in lockdown mode can refuse the program.
+			return g, program.Close()
+		}
+	}
+	return guardWith(nil), fmt.Errorf("check offloaded checksums: %w", err)
+}
+
+func guardWith(checks asm.Instructions) Guard {
+	return Guard{slices.Concat(dropLinkLocal(), checks, asm.Instructions{
+		asm.Mov.Imm(asm.R0, Continue).WithSymbol("pass"), asm.Return(),
+		asm.Mov.Imm(asm.R0, drop).WithSymbol("drop"), asm.Return(),
+	})}
+}
+
+// Protect applies the Guard to the frames from the workload behind a device.
+func (g Guard) Protect(link netlink.Link) error { return Attach(link, stageGuard, g.code) }
+
+// dropLinkLocal drops the frames to 01:80:c2:00:00:0X (IEEE 802.1Q, table 8-1). A bridge learns their source addresses
+// without running its hooks. They include BPDUs, which would make a switch with BPDU guard disable the server's port.
+func dropLinkLocal() asm.Instructions {
+	return asm.Instructions{
+		asm.Mov.Reg(frame, asm.R1),
+		asm.LoadAbs(0, asm.Word), asm.Xor.Imm(asm.R0, 0x0180c200), asm.Mov.Reg(scratch, asm.R0),
+		asm.LoadAbs(4, asm.Half), asm.And.Imm(asm.R0, 0xfff0), asm.Or.Reg(asm.R0, scratch), asm.JEq.Imm(asm.R0, 0, "drop"),
+	}
+}
+
+// dropMisplacedChecksum checks a frame whose checksum is offloaded (CHECKSUM_PARTIAL in skbuff.h). The sender chooses
+// where that checksum goes, and it is written after all filters have run. It could therefore replace any two bytes of a
+// header, such as a port or an address.
+//
+// The checksum may go to the checksum field of TCP or UDP, or further back, as in a tunnel. No rule inspects those bytes.
+// Rules do inspect the bodies of other protocols, such as ICMP, whose checksums no sender offloads.
+func dropMisplacedChecksum(skb skBuff) asm.Instructions {
+	const stateBits, partial, udpChecksum, tcpChecksum = 3, 3, 6, 16
+	code := slices.Concat(
+		readField(skb.ipSummed), asm.Instructions{asm.And.Imm(asm.R0, stateBits), asm.JNE.Imm(asm.R0, partial, "pass")},
+		findTransportHeader(),
+		readField(skb.macHeader), asm.Instructions{asm.Add.Reg(offset, asm.R0)}, // csum_start also counts from the buffer's start.
+		// Some NICs use only csum_start.
+		readField(skb.csumStart), asm.Instructions{asm.JLT.Reg(asm.R0, offset, "drop"), asm.Mov.Reg(scratch, asm.R0)},
+		readField(skb.csumOffset), asm.Instructions{asm.Add.Reg(asm.R0, scratch), asm.Sub.Reg(asm.R0, offset)},
+		asm.Instructions{asm.JLT.Imm(asm.R0, udpChecksum, "drop")})
+	for _, p := range []int32{unix.IPPROTO_UDP, unix.IPPROTO_SCTP, unix.IPPROTO_GRE, unix.IPPROTO_IPIP, unix.IPPROTO_IPV6} {
+		code = append(code, asm.JEq.Imm(protocol, p, "pass"))
+	}
+	return append(code, asm.JNE.Imm(protocol, unix.IPPROTO_TCP, "drop"), asm.JLT.Imm(asm.R0, tcpChecksum, "drop"))
+}
+
+// findTransportHeader sets offset and protocol. It skips one IPv6 extension header, which IPv6 tunnels use, and drops
+// fragments and frames without IP. It checks the length first, because a load beyond the end would accept the frame.
+func findTransportHeader() asm.Instructions {
+	const length, minHeader, fragmentBits = 0, 8, 0x3fff // The length is the first field of struct __sk_buff.
+	return asm.Instructions{
+		asm.LoadMem(scratch, frame, length, asm.Word),
+		asm.JLT.Imm(scratch, networkHeader+20+minHeader, "drop"),
+		asm.LoadAbs(etherType, asm.Half), asm.JEq.Imm(asm.R0, unix.ETH_P_IPV6, "ipv6"), asm.JNE.Imm(asm.R0, unix.ETH_P_IP, "drop"),
+
+		asm.LoadAbs(ipv4Fragment, asm.Half), asm.JSet.Imm(asm.R0, fragmentBits, "drop"),
+		asm.LoadAbs(ipv4Protocol, asm.Byte), asm.Mov.Reg(protocol, asm.R0),
+		asm.LoadAbs(networkHeader, asm.Byte), asm.And.Imm(asm.R0, 0x0f), asm.Mul.Imm(asm.R0, 4),
+		asm.Mov.Imm(offset, networkHeader), asm.Add.Reg(offset, asm.R0), asm.Ja.Label("transport"),
+
+		asm.JLT.Imm(scratch, ipv6Payload+minHeader, "drop").WithSymbol("ipv6"),
+		asm.LoadAbs(ipv6Next, asm.Byte), asm.Mov.Reg(protocol, asm.R0), asm.Mov.Imm(offset, ipv6Payload),
+		asm.JEq.Imm(protocol, unix.IPPROTO_HOPOPTS, "extension"), asm.JEq.Imm(protocol, unix.IPPROTO_ROUTING, "extension"),
+		asm.JNE.Imm(protocol, unix.IPPROTO_DSTOPTS, "transport"),
+
+		asm.LoadAbs(ipv6Payload, asm.Byte).WithSymbol("extension"), asm.Mov.Reg(protocol, asm.R0),
+		asm.LoadAbs(ipv6Payload+1, asm.Byte), asm.Add.Imm(asm.R0, 1), asm.Mul.Imm(asm.R0, 8), asm.Add.Reg(offset, asm.R0),
+
+		asm.Mov.Imm(asm.R0, 0).WithSymbol("transport"),
+	}
+}
