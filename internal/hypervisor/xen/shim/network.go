@@ -101,7 +101,9 @@ func addPort(name string, slot int) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(netlink.LinkSetHardwareAddr(link, portMAC), netlink.LinkSetMaster(link, bridge), netlink.LinkSetUp(link))
+	// The rules against spoofing are behind this bridge, so each forged address that it learned would take kernel memory.
+	return errors.Join(netlink.LinkSetHardwareAddr(link, portMAC), netlink.LinkSetMaster(link, bridge),
+		netlink.LinkSetLearning(link, false), netlink.LinkSetUp(link))
 }
 
 // connectNIC adds the devices that Xen has created for a NIC to its bridge, and tells netback to
