@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/volume"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/pace"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
@@ -78,6 +79,7 @@ type Agent struct {
 	replicas *replica.Reconciler
 	images   *image.Reconciler
 	shutdown *shutdown.Coordinator
+	rbdTurns pace.Callers
 }
 
 // New returns an agent. Call Run to start it.
@@ -198,7 +200,8 @@ func (a *Agent) pass(ctx context.Context, st *catalog.State) time.Duration {
 	machines.Plan(volumes, images)
 	replicas.Plan(images)
 	images.Plan()
-	rbdimage.Reconciler{ServerID: a.ServerID, Images: a.RBD, RequestImage: a.images.Request}.Plan(plan, images.Has)
+	rbd := rbdimage.Reconciler{ServerID: a.ServerID, Images: a.RBD, RequestImage: a.images.Request, Turns: &a.rbdTurns}
+	rbd.Plan(plan, images.Has)
 	next := plan.Execute(ctx)
 	machines.Watch(ctx)
 	volumes.Watch(ctx)

@@ -263,7 +263,7 @@ func writeMemory(ctx context.Context, c *volume.Connection, id string, memory io
 const memoryTimeout = time.Minute
 
 // connectMemory attaches a checkpoint's memory volume on this server. For a new volume, it first waits for the replicas,
-// because one that is created after the attachment needs a resync. It does not depend on a server that fails to do so.
+// because a replica that is created later needs a resync. After a timeout, it continues without the missing replicas.
 func (cp *checkpoints) connectMemory(ctx context.Context, c *catalogv1.Checkpoint) (*volume.Connection, error) {
 	creating, cancel := context.WithTimeout(ctx, memoryTimeout)
 	defer cancel()

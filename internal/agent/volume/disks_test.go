@@ -1,8 +1,10 @@
 package volume
 
 import (
+	"strconv"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -31,5 +33,25 @@ func TestEndingAttachmentIsNotReady(t *testing.T) {
 	defer p.End()
 	if got := p.DiskState("v", "m"); got.WaitReason == "" {
 		t.Errorf("disk is ready: %+v", got)
+	}
+}
+
+func TestGatewaysOfIdleVolumesAreLimited(t *testing.T) {
+	plan, rc := reconcile.NewRunner(reconcile.Env{}).NewPlan(), &Reconciler{volumes: map[string]*volume{}}
+	plan.State = catalog.NewState()
+	inCeph := func(id, project string) *catalogv1.Volume {
+		return &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Project: project}, RbdImages: []*argonv1.RbdImage{{}}}
+	}
+	for i := range maxGateways - 1 {
+		id := strconv.Itoa(i)
+		plan.State.Volumes.Put(id, inCeph(id, "busy"))
+		rc.volumes[id] = &volume{attached: demand{use: forMaintenance}}
+	}
+	p := rc.BeginPass(plan)
+	defer p.End()
+	p.countGateways()
+	last, excess := p.admitMaintenance(inCeph("last", "busy")), p.admitMaintenance(inCeph("excess", "busy"))
+	if other := p.admitMaintenance(inCeph("other", "quiet")); !last || excess || !other {
+		t.Errorf("admitted the last volume: %t; one more: %t; another project's: %t", last, excess, other)
 	}
 }

@@ -82,6 +82,8 @@ type Guests struct {
 type Pass struct {
 	rc   *Reconciler
 	plan *reconcile.Plan
+	// gateways counts the volumes in Ceph that are attached or being attached for maintenance, by project.
+	gateways map[string]int
 }
 
 // BeginPass locks the Reconciler until End. See package agent for the lock order.

@@ -91,6 +91,7 @@ func (p *Pass) Plan(guests Guests) {
 	for id := range concerned {
 		rc.volume(id)
 	}
+	p.countGateways()
 	for id, local := range rc.volumes {
 		v := p.plan.State.Volumes.Get(id)
 		if !concerned[id] && local.attachment == nil && local.connections == 0 {
@@ -101,6 +102,34 @@ func (p *Pass) Plan(guests Guests) {
 			local.why = err.Error()
 		}
 	}
+}
+
+// maxGateways limits the idle volumes of one project that a server attaches at once, because each volume in Ceph then has a
+// process that no quota counts. A group snapshot needs all disks of a machine at once.
+const maxGateways = 32
+
+func (p *Pass) countGateways() {
+	p.gateways = map[string]int{}
+	for id, local := range p.rc.volumes {
+		v := p.plan.State.Volumes.Get(id)
+		if len(v.GetRbdImages()) > 0 && (local.attached.use == forMaintenance || p.isAttachingForMaintenance(id)) {
+			p.gateways[v.GetMeta().GetProject()]++
+		}
+	}
+}
+
+func (p *Pass) isAttachingForMaintenance(id string) bool {
+	j := p.plan.Running("volume/" + id)
+	return j != nil && j.Step == fmt.Sprint(attach, demand{use: forMaintenance})
+}
+
+// admitMaintenance reports whether an idle volume may be attached now, and counts it.
+func (p *Pass) admitMaintenance(v *catalogv1.Volume) bool {
+	if len(v.GetRbdImages()) == 0 || p.isAttachingForMaintenance(v.GetMeta().GetId()) {
+		return true
+	}
+	p.gateways[v.GetMeta().GetProject()]++
+	return p.gateways[v.GetMeta().GetProject()] <= maxGateways
 }
 
 // ownVolumes returns the IDs of the volumes that this server may have to attach: those with a local
@@ -144,6 +173,9 @@ func (p *Pass) planVolume(id string, v *catalogv1.Volume, local *volume, guests 
 	case attach:
 		if local.needsGuestRestart && want.guestRuns {
 			return // The guest must be killed first.
+		}
+		if want.use == forMaintenance && !p.admitMaintenance(v) {
+			return
 		}
 		if _, err := p.plan.Failure(key); err != nil {
 			local.why = err.Error()
