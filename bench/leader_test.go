@@ -14,7 +14,6 @@ import (
 
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
-	"github.com/argon-cluster/argon/internal/daemon"
 	"github.com/argon-cluster/argon/test/harness"
 )
 

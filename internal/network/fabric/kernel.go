@@ -27,6 +27,8 @@ type kernel struct {
 	local    net.IP
 	serverID string
 	guard    ingress.Guard
+	// guarded holds the interface indexes of the taps that have the guard, by name.
+	guarded map[string]int
 	// mark is the alias prefix of every device that this server has created.
 	mark string
 	// installed caches each device's FDB and neighbour entries, by interface index. A recreated
@@ -48,7 +50,7 @@ func newKernel(h *netlink.Handle, address, serverID string, guard ingress.Guard)
 	return &kernel{
 		handle: h, local: net.ParseIP(address), serverID: serverID, mark: layout.Mark(serverID), learning: map[int]bool{},
 		installed: map[int]map[entry]struct{}{}, synced: map[string]layout.Network{}, rates: map[int]uint64{},
-		announced: map[netip.Addr]announcement{}, guard: guard,
+		announced: map[netip.Addr]announcement{}, guard: guard, guarded: map[string]int{},
 	}
 }
 
@@ -111,6 +113,7 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 	maps.DeleteFunc(k.synced, func(id string, _ layout.Network) bool {
 		return !slices.ContainsFunc(networks, func(n layout.Network) bool { return n.ID == id })
 	})
+	maps.DeleteFunc(k.guarded, func(name string, _ int) bool { return links[name] == nil })
 	wanted := devices(networks, k.serverID)
 	for _, n := range networks {
 		for _, m := range n.LocalMembers() {
@@ -300,13 +303,13 @@ func (k *kernel) attachTaps(
 		if tap == nil {
 			continue
 		}
-		if err := k.setRateLimit(tap, m.Rate); err != nil {
+		if err := errors.Join(k.protect(tap), k.setRateLimit(tap, m.Rate)); err != nil {
 			return fmt.Errorf("device %s of machine %s: %w", m.Tap, m.Machine, err)
 		}
 		if tap.Attrs().MasterIndex == bridge.Attrs().Index {
 			continue
 		}
-		err := errors.Join(k.guard.Protect(tap), k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
+		err := errors.Join(k.handle.LinkSetHardwareAddr(tap, portMAC(m)), k.handle.LinkSetMTU(tap, mtu))
 		if err == nil {
 			err = errors.Join(k.handle.LinkSetMaster(tap, bridge), set(tap), k.handle.LinkSetUp(tap))
 		}
@@ -315,6 +318,22 @@ func (k *kernel) attachTaps(
 		}
 	}
 	return nil
+}
+
+// protect applies the guard to a guest's device once. That also replaces the guard of an earlier version of Argon.
+func (k *kernel) protect(tap netlink.Link) error {
+	name, index := tap.Attrs().Name, tap.Attrs().Index
+	if k.guarded[name] == index {
+		return nil
+	}
+	err := k.guard.Protect(tap)
+	if err == nil {
+		k.guarded[name] = index
+	}
+	if errors.Is(err, unix.ENODEV) { // The guest has exited.
+		return nil
+	}
+	return err
 }
 
 // portMAC returns the MAC address for the host side of a machine's interface. A bridge without an

@@ -94,8 +94,10 @@ func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
 	w := newTestbed(t)
 	w.network.Underlay = layout.Underlay{Addresses: []netip.Addr{netip.MustParseAddr(externalAddress)}}
 	w.apply()
-	report := func(destination string) (heard func() bool) {
-		quoted := slices.Concat(make([]byte, 16), netip.MustParseAddr(destination).AsSlice(), []byte("forged"))
+	quote := func(destination string) []byte {
+		return slices.Concat(make([]byte, 16), netip.MustParseAddr(destination).AsSlice(), []byte("forged"))
+	}
+	report := func(quoted []byte) (heard func() bool) {
 		heard = w.server.Capture(w.network.Bridge(), quoted)
 		w.machine.Do(func() error {
 			conn, err := net.Dial("ip4:icmp", "10.7.0.1")
@@ -107,12 +109,16 @@ func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
 		})
 		return heard
 	}
-	forged, honest := report(externalAddress), report(webAddress)
+	// A first fragment can end before the address.
+	partial, forged, honest := report([]byte("partial quote")), report(quote(externalAddress)), report(quote(webAddress))
 	for deadline := time.Now().Add(timeout); !honest() && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if forged() || !honest() {
 		t.Errorf("the server got an error about another server: %v; about the machine: %v", forged(), honest())
+	}
+	if partial() {
+		t.Error("the server got an error without the quoted address")
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
-	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -28,22 +27,25 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 	toCluster, err := matchEndpoints(c, t, "cluster", of4, of6, u.Ports)
 	r := bridgeChain(c, t, "cluster_ports", nftables.ChainHookPrerouting)
 	r.add(join(not(from(taps)), accept))
-	for _, match := range slices.Concat(toCluster, matchErrorsAbout(of4, of6)) {
+	for _, match := range toCluster {
 		r.add(join(match, drop))
 	}
+	r.add(dropErrorsAbout(of4, of6)...)
 	return err
 }
 
-// matchErrorsAbout returns one match for each IP version, for the ICMP errors that would lower the path MTU to an
-// address in the sets. The error quotes the header of the packet that was too large.
-func matchErrorsAbout(of4, of6 *nftables.Set) []exprs {
+// dropErrorsAbout returns rules against the ICMP errors that would lower the path MTU to an address in the sets. An error
+// quotes the header of the packet that was too large. The rules also drop a fragment that ends before the quoted address.
+func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 	const unreachable, packetTooBig, quoted = 3, 2, 8
-	about := func(v ipVersion, set *nftables.Set) exprs {
-		return packetField{transportHeader, quoted + v.destination, v.size}.inSet(set)
+	notAbout := func(v ipVersion, set *nftables.Set) exprs {
+		return not(packetField{transportHeader, quoted + v.destination, v.size}.inSet(set))
 	}
+	error4 := join(etherType(ip4), protocol(icmp), icmpType(unreachable))
+	error6 := join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig))
 	return []exprs{
-		join(etherType(ip4), protocol(icmp), icmpType(unreachable), about(ipv4, of4)),
-		join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig), about(ipv6, of6)),
+		join(error4, notAbout(ipv4, of4), accept), join(error4, drop),
+		join(error6, notAbout(ipv6, of6), accept), join(error6, drop),
 	}
 }
 

@@ -3,6 +3,7 @@ package ingress
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -29,16 +30,29 @@ func bridgedTap(t *testing.T, h *networktest.Host) *netlink.Tuntap {
 	return tap
 }
 
-// send writes a frame whose checksum is offloaded to the given position, or is complete if that is 0.
-func send(t *testing.T, tap *netlink.Tuntap, frame string, position uint16) {
+// offload is struct virtio_net_hdr.
+type offload struct {
+	Flags, SegmentType                                       uint8
+	HeaderBytes, SegmentBytes, ChecksumStart, ChecksumOffset uint16
+}
+
+// checksumAt returns an offload whose checksum goes to a position in the frame.
+func checksumAt(position uint16) offload {
+	return offload{Flags: unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, ChecksumStart: position - 2, ChecksumOffset: 2}
+}
+
+// fragments returns an offload that splits a UDP datagram whose header is at the given position.
+func fragments(header, size uint16) offload {
+	return offload{unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, unix.VIRTIO_NET_HDR_GSO_UDP, 0, size, header, 6}
+}
+
+func send(t *testing.T, tap *netlink.Tuntap, frame string, o offload) {
 	t.Helper()
-	header := make([]byte, 10) // struct virtio_net_hdr
-	if position != 0 {
-		header[0] = unix.VIRTIO_NET_HDR_F_NEEDS_CSUM
-		binary.NativeEndian.PutUint16(header[6:], position-2) // csum_start
-		binary.NativeEndian.PutUint16(header[8:], 2)          // csum_offset
+	header, err := binary.Append(nil, binary.NativeEndian, o)
+	if err == nil {
+		_, err = tap.Fds[0].Write(append(header, frame...))
 	}
-	if _, err := tap.Fds[0].Write(append(header, frame...)); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -51,13 +65,14 @@ func TestGuard(t *testing.T) {
 		tcp, udp     = "\x06", "\x11"
 		icmp, icmp6  = "\x01", "\x3a"
 		options, gre = "\x3c", "\x2f"
+		frameBytes   = 256 // The IP headers below agree with it.
 	)
 	zeros := func(n int) string { return strings.Repeat("\x00", n) }
 	ipv4 := func(first, fragment, protocol string) string {
-		return "\x08\x00" + first + zeros(5) + fragment + "\x40" + protocol + zeros(10)
+		return "\x08\x00" + first + "\x00\x00\xf2\x00\x00" + fragment + "\x40" + protocol + zeros(10)
 	}
 	plain := func(protocol string) string { return addresses + ipv4("\x45", "\x40\x00", protocol) }
-	ipv6 := func(next string) string { return addresses + "\x86\xdd\x60" + zeros(5) + next + zeros(33) }
+	ipv6 := func(next string) string { return addresses + "\x86\xdd\x60\x00\x00\x00\x00\xca" + next + zeros(33) }
 	h := networktest.NewHost(t)
 	tap := bridgedTap(t, h)
 	h.Do(func() error { // A bridge with these settings drops the test's packets, which have invalid IP headers.
@@ -67,43 +82,50 @@ func TestGuard(t *testing.T) {
 			}
 		}
 		guard, err := NewGuard()
-		return errors.Join(err, guard.Protect(tap), Detach(tap, StageHold))
+		return errors.Join(err, guardWithoutChecksums().Protect(tap), guard.Protect(tap), Detach(tap, StageHold))
 	})
 	for _, c := range []struct {
 		name, headers string
-		position      uint16
+		offload       offload
 		passes        bool
 	}{
-		{"complete", plain(icmp), 0, true},
-		{"complete, to 00:00", "\x00\x00\x5e\x00\x01\x07" + other[6:], 0, true},
-		{"BPDU", "\x01\x80\xc2\x00\x00\x00" + other[6:], 0, false},
-		{"other multicast", "\x01\x80\xc2\x00\x00\x10" + other[6:], 0, true},
-		{"UDP checksum", plain(udp), 40, true},
-		{"UDP length", plain(udp), 39, false},
-		{"UDP port", plain(udp), 36, false},
-		{"UDP tunnel", plain(udp), 100, true},
-		{"GRE tunnel", plain(gre), 74, true},
-		{"TCP checksum", plain(tcp), 50, true},
-		{"TCP flags", plain(tcp), 46, false},
-		{"tagged UDP checksum", addresses + "\x81\x00\x00\x0a" + plain(udp)[12:], 44, true},
-		{"tagged UDP port", addresses + "\x81\x00\x00\x0a" + plain(udp)[12:], 40, false},
-		{"port after IP options", addresses + ipv4("\x46", "\x00\x00", udp), 40, false},
-		{"fragment", addresses + ipv4("\x45", "\x00\x01", udp), 40, false},
-		{"ICMP", plain(icmp), 60, false},
-		{"no IP", other, 60, false},
-		{"IPv6 TCP checksum", ipv6(tcp), 70, true},
-		{"IPv6 UDP port", ipv6(udp), 56, false},
-		{"NDP target", ipv6(icmp6), 76, false},
-		{"UDP checksum after an extension", ipv6(options) + udp + "\x01", 76, true},
-		{"UDP port after an extension", ipv6(options) + udp + "\x01", 72, false},
-		{"two extensions", ipv6(options) + options + "\x00", 100, false},
+		{"complete", plain(icmp), offload{}, true},
+		{"complete, to 00:00", "\x00\x00\x5e\x00\x01\x07" + other[6:], offload{}, true},
+		{"BPDU", "\x01\x80\xc2\x00\x00\x00" + other[6:], offload{}, false},
+		{"other multicast", "\x01\x80\xc2\x00\x00\x10" + other[6:], offload{}, true},
+		{"UDP checksum", plain(udp), checksumAt(40), true},
+		{"UDP length", plain(udp), checksumAt(39), false},
+		{"UDP port", plain(udp), checksumAt(36), false},
+		{"UDP tunnel", plain(udp), checksumAt(100), true},
+		{"GRE tunnel", plain(gre), checksumAt(74), true},
+		{"TCP checksum", plain(tcp), checksumAt(50), true},
+		{"TCP flags", plain(tcp), checksumAt(46), false},
+		{"tagged UDP checksum", addresses + "\x81\x00\x00\x0a" + plain(udp)[12:], checksumAt(44), true},
+		{"tagged UDP port", addresses + "\x81\x00\x00\x0a" + plain(udp)[12:], checksumAt(40), false},
+		{"port after IP options", addresses + ipv4("\x46", "\x00\x00", udp), checksumAt(40), false},
+		{"fragment", addresses + ipv4("\x45", "\x00\x01", udp), checksumAt(40), false},
+		{"ICMP", plain(icmp), checksumAt(60), false},
+		{"no IP", other, checksumAt(60), false},
+		{"IPv6 TCP checksum", ipv6(tcp), checksumAt(70), true},
+		{"IPv6 UDP port", ipv6(udp), checksumAt(56), false},
+		{"NDP target", ipv6(icmp6), checksumAt(76), false},
+		{"TCP checksum after an extension", ipv6(options) + tcp + "\x01", checksumAt(86), true},
+		{"TCP port after an extension", ipv6(options) + tcp + "\x01", checksumAt(72), false},
+		{"GRE checksum", plain(gre), checksumAt(38), true},
+		{"UFO", plain(udp), fragments(34, 64), true},
+		{"UFO of IPv6", ipv6(udp), fragments(54, 64), true},
+		{"UFO with tiny fragments", plain(udp), fragments(34, 4), false},
+		{"UFO with a wrong length", addresses + "\x08\x00\x45\x00\x00\x00" + plain(udp)[18:], fragments(34, 64), false},
+		{"UFO of a fragment", addresses + ipv4("\x45", "\x00\x01", udp), fragments(34, 64), false},
+		{"UFO after an extension", ipv6(options) + udp + "\x00", fragments(62, 64), false},
+		{"two extensions", ipv6(options) + options + "\x00", checksumAt(100), false},
 	} {
-		body := zeros(100) + "test " + c.name + "."
+		body := fmt.Sprintf("%*s", frameBytes-len(c.headers), "test "+c.name+".")
 		// The addresses must be unchanged, but a capture does not show the VLAN tag.
 		want := strings.Replace(c.headers, "\x81\x00\x00\x0a", "", 1) + body
 		heard, done := h.Capture("br0", []byte(want)), h.Capture("br0", []byte("end "+c.name+"."))
-		send(t, tap, c.headers+body, c.position)
-		send(t, tap, other+"end "+c.name+".", 0)
+		send(t, tap, c.headers+body, c.offload)
+		send(t, tap, other+"end "+c.name+".", offload{})
 		for deadline := time.Now().Add(10 * time.Second); (!done() || c.passes && !heard()) && time.Now().Before(deadline); {
 			time.Sleep(time.Millisecond)
 		}
