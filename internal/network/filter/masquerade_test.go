@@ -109,16 +109,18 @@ func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
 		})
 		return heard
 	}
-	// A first fragment can end before the address.
-	partial, forged, honest := report([]byte("partial quote")), report(quote(externalAddress)), report(quote(webAddress))
+	// A second fragment could replace the harmless address at the end of the first.
+	fragmented := w.server.Capture(w.network.Bridge(), append(quote(webAddress), " in fragments"...))
+	report(slices.Concat(quote(webAddress), []byte(" in fragments"), make([]byte, 2000)))
+	forged, honest := report(quote(externalAddress)), report(quote(webAddress))
 	for deadline := time.Now().Add(timeout); !honest() && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if forged() || !honest() {
 		t.Errorf("the server got an error about another server: %v; about the machine: %v", forged(), honest())
 	}
-	if partial() {
-		t.Error("the server got an error without the quoted address")
+	if fragmented() {
+		t.Error("the server got a fragmented error")
 	}
 }
 

@@ -35,17 +35,19 @@ func closeClusterPorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) e
 }
 
 // dropErrorsAbout returns rules against the ICMP errors that would lower the path MTU to an address in the sets. An error
-// quotes the header of the packet that was too large. The rules also drop a fragment that ends before the quoted address.
+// quotes the header of the packet that was too large. Honest errors are never fragmented, and a first fragment can hide the
+// quoted address, so the rules drop those too.
 func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 	const unreachable, packetTooBig, quoted = 3, 2, 8
-	notAbout := func(v ipVersion, set *nftables.Set) exprs {
-		return not(packetField{transportHeader, quoted + v.destination, v.size}.inSet(set))
+	about := func(v ipVersion, set *nftables.Set) exprs {
+		return packetField{transportHeader, quoted + v.destination, v.size}.inSet(set)
 	}
 	error4 := join(etherType(ip4), protocol(icmp), icmpType(unreachable))
 	error6 := join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig))
+	moreFragments := []byte{0x20}
 	return []exprs{
-		join(error4, notAbout(ipv4, of4), accept), join(error4, drop),
-		join(error6, notAbout(ipv6, of6), accept), join(error6, drop),
+		join(error4, about(ipv4, of4), drop), join(error4, masked(networkHeader, 6, moreFragments), exprs{equals(moreFragments)}, drop),
+		join(error6, about(ipv6, of6), drop), join(error6, fragment6(), drop), // Only a fragment has the header to load.
 	}
 }
 
