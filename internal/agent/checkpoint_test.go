@@ -384,27 +384,24 @@ func TestCheckpointFailsAfterVerify(t *testing.T) {
 			st := w.until("taken", func(st *catalog.State) bool { return st.Checkpoints.Get(id).GetState() == cpReady })
 			w.setDesired(wantStopped)
 			w.until("stopped", unassignedInState(stateStopped))
-			w.hosts["a"].hypervisor.Fail(errors.New("not yet"))
+			if c.damage {
+				w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
+			} else {
+				w.hosts["a"].hypervisor.Fail(errors.New("cannot load the memory"))
+			}
 			if _, err := w.store.Machines.Update(t.Context(), "m", func(m *catalogv1.Machine) error {
-				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: c.orStart}
+				m.Run.Desired, m.Run.Resume = wantRunning, &argonv1.Resume{CheckpointId: id, BootOnFailure: c.orStart, Verified: true}
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			w.until("checked", func(st *catalog.State) bool {
-				run := st.Machines.Get("m").GetRun()
-				return run.GetDesired() == wantRunning && (run.GetResume() == nil || c.damage && run.GetResume().GetVerified())
-			})
-			if c.damage {
-				w.damage(st.Checkpoints.Get(id).GetMemoryVolumeId())
-			}
+			w.awaitMachineEvent("machine-not-resumed")
 			w.hosts["a"].hypervisor.Fail(nil)
 			if c.orStart {
 				w.waitRunning(m.GetAssignment().GetEpoch())
 			} else {
 				w.until("stopped again", unassignedInState(stateStopped))
 			}
-			w.awaitMachineEvent("machine-not-resumed")
 		})
 	}
 }

@@ -57,9 +57,7 @@ func (s *Stopped) PrepareRecovery(ctx context.Context, file, name, address, vers
 	}
 	return recovery.PrepareRecovery(ctx, recovery.RecoverOptions{
 		Dir: s.dir, File: file, ServerName: name, Address: address, Version: version, VotersGone: votersGone,
-		Ports: identity.Ports{
-			API: identity.DefaultAPIPort, Data: identity.DefaultDataPort, Peer: identity.DefaultPeerPort, Etcd: identity.DefaultEtcdPort,
-		},
+		Ports: identity.DefaultPorts(),
 	})
 }
 

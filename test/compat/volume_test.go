@@ -227,7 +227,7 @@ func writeCheckpoint(fixture) {
 }
 
 func readCheckpoint(f fixture) {
-	r := must(checkpoint.NewReader(bytes.NewReader(must(os.ReadFile("memory"))), "CHECKPOINT"))
+	r := must(checkpoint.NewReader(bytes.NewReader(must(os.ReadFile("memory"))), "CHECKPOINT", 1<<30))
 	defer r.Close()
 	memory := must(io.ReadAll(r))
 	f.hasVersion("memory", memory[:size], 1)

@@ -51,6 +51,8 @@ test("upload an image, create a machine, migrate it and use its console", async 
   await link(page, "Serial console").click();
   await expect(terminal(page)).toContainText("#");
   await expectShell(page);
+  await page.keyboard.type("printf '\\033[2147483647L\\033[2147483647Sthawed-%s\\n' $((2*4))\n");
+  await expect(terminal(page)).toContainText("thawed-8"); // Huge repeat counts must not freeze the page.
   await link(page, "Summary").click();
   await migrate(page, "s3");
 });

@@ -1,8 +1,10 @@
+import { execFileSync } from "node:child_process";
 import { createHmac } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { type AddressInfo } from "node:net";
 import { expect, type Page } from "@playwright/test";
+import { shellQuote } from "../src/lib/format";
 import {
   argon,
   button,
@@ -40,6 +42,14 @@ test("a login link works once, and the first load is under 300 KB", async ({ pag
   await page.goto(url);
   await expect(page.getByRole("alert")).toContainText("link");
   await expectAccessible(page);
+});
+
+test("a quoted word cannot run a command in any shell", () => {
+  const word = "a\u200b'; echo injected #\\";
+  const print = (shell: string) =>
+    execFileSync(shell, ["-c", `printf '[%s]' ${shellQuote(word)}`], { encoding: "utf8", env: { LC_ALL: "C.UTF-8" } });
+  expect(print("/bin/bash")).toBe(`[${word}]`);
+  expect(print("/bin/sh")).toMatch(/^\[.*\]$/);
 });
 
 test("a form keeps its input when the session ends", async ({ page }) => {

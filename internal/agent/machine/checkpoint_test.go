@@ -1,7 +1,6 @@
 package machine
 
 import (
-	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/hypervisor"
-	"github.com/argon-cluster/argon/internal/hypervisor/checkpoint"
 )
 
 const (
@@ -94,7 +92,7 @@ func TestGuestAdoptedDuringSuspend(t *testing.T) {
 func TestMemoryReadProgress(t *testing.T) {
 	now, reports := noon, []string(nil)
 	r := &progressReader{
-		Reader: iotest.OneByteReader(strings.NewReader("memory")), total: 6, limit: 6, lastReport: noon,
+		Reader: iotest.OneByteReader(strings.NewReader("memory")), total: 6, lastReport: noon,
 		now:    func() time.Time { now = now.Add(time.Second); return now },
 		report: func(far string) { reports = append(reports, far) },
 	}
@@ -103,9 +101,5 @@ func TestMemoryReadProgress(t *testing.T) {
 	}
 	if want := []string{"3 B of 6 B", "6 B of 6 B"}; !slices.Equal(reports, want) {
 		t.Errorf("progress reports = %q, want %q", reports, want)
-	}
-	r.Reader = strings.NewReader("excess")
-	if _, err := io.ReadAll(r); !errors.Is(err, checkpoint.ErrDamaged) {
-		t.Errorf("reading beyond the limit returned %v", err)
 	}
 }

@@ -71,13 +71,13 @@ func (cp *checkpoints) withMemory(
 	if err != nil {
 		return err
 	}
-	r, err := checkpoint.NewReader(checkpoint.NewSource(ctx, dev), record.OriginalID(c))
+	limit := 2 * workload.MemoryVolumeBytes(record.AsStarted(c.GetMachine()))
+	r, err := checkpoint.NewReader(checkpoint.NewSource(ctx, dev), record.OriginalID(c), limit)
 	if err == nil {
 		defer r.Close()
 		defer cp.table.setActivity(m.GetMeta().GetId(), "")
 		err = use(&progressReader{
 			Reader: r, now: cp.Now, total: c.GetMemoryBytes(), lastReport: cp.Now(),
-			limit: 2 * workload.MemoryVolumeBytes(record.AsStarted(c.GetMachine())),
 			report: func(progress string) {
 				cp.table.setActivity(m.GetMeta().GetId(),
 					fmt.Sprintf("memory of checkpoint %s is being %s: %s", c.GetMeta().GetName(), what, progress))
@@ -96,17 +96,13 @@ type progressReader struct {
 	now         func() time.Time
 	report      func(progress string)
 	done, total uint64
-	// limit is the size beyond which the image must be forged. A small stream can decompress to terabytes.
-	limit      uint64
-	lastReport time.Time
+	lastReport  time.Time
 }
 
 // Read implements io.Reader.
 func (f *progressReader) Read(p []byte) (int, error) {
 	n, err := f.Reader.Read(p)
-	if f.done += uint64(n); f.done > f.limit {
-		return 0, fmt.Errorf("%w: it is larger than the machine's memory", checkpoint.ErrDamaged)
-	}
+	f.done += uint64(n)
 	if now := f.now(); now.Sub(f.lastReport) >= reconcile.ProgressInterval {
 		f.lastReport = now
 		f.report(fmt.Sprintf("%s of %s", humanize.IBytes(f.done), humanize.IBytes(f.total)))

@@ -39,6 +39,7 @@ func TestEndingAttachmentIsNotReady(t *testing.T) {
 func TestGatewaysOfIdleVolumesAreLimited(t *testing.T) {
 	plan, rc := reconcile.NewRunner(reconcile.Env{}).NewPlan(), &Reconciler{volumes: map[string]*volume{}}
 	plan.State = catalog.NewState()
+	plan.State.Stores.Put("ceph", &catalogv1.Store{})
 	inCeph := func(id, project string) *catalogv1.Volume {
 		return &catalogv1.Volume{Meta: &argonv1.Meta{Id: id, Project: project}, RbdImages: []*argonv1.RbdImage{{}}}
 	}

@@ -110,6 +110,9 @@ const maxGateways = 32
 
 func (p *Pass) countGateways() {
 	p.gateways = map[string]int{}
+	if p.plan.State.Stores.Len() == 0 {
+		return
+	}
 	for id, local := range p.rc.volumes {
 		v := p.plan.State.Volumes.Get(id)
 		if len(v.GetRbdImages()) > 0 && (local.attached.use == forMaintenance || p.isAttachingForMaintenance(id)) {
@@ -119,9 +122,13 @@ func (p *Pass) countGateways() {
 }
 
 func (p *Pass) isAttachingForMaintenance(id string) bool {
-	j := p.plan.Running("volume/" + id)
-	return j != nil && j.Step == fmt.Sprint(attach, demand{use: forMaintenance})
+	j := p.plan.Running(jobKey(id))
+	return j != nil && j.Step == jobStep(attach, demand{use: forMaintenance})
 }
+
+func jobKey(volumeID string) string { return "volume/" + volumeID }
+
+func jobStep(step volumeStep, want demand) string { return fmt.Sprint(step, want) }
 
 // admitMaintenance reports whether an idle volume may be attached now, and counts it.
 func (p *Pass) admitMaintenance(v *catalogv1.Volume) bool {
@@ -148,7 +155,7 @@ func (p *Pass) ownVolumes() map[string]bool {
 }
 
 func (p *Pass) planVolume(id string, v *catalogv1.Volume, local *volume, guests Guests) {
-	rc, key := p.rc, "volume/"+id
+	rc, key := p.rc, jobKey(id)
 	seen := local.observe(p.plan.Now)
 	for _, m := range machinesOf(p.plan.State, id) {
 		seen.handingOver = seen.handingOver || guests.HandingOver[m.GetMeta().GetId()]
@@ -157,7 +164,7 @@ func (p *Pass) planVolume(id string, v *catalogv1.Volume, local *volume, guests 
 	seen.overdue = local.releaseOverdue(p.plan.State, v, rc.ServerID, want, p.plan.Now)
 	var step volumeStep
 	step, local.why = nextForVolume(p.plan.State, v, rc.ServerID, seen, want, guests.Current, p.plan.Allowed)
-	j := reconcile.Job{Step: fmt.Sprint(step, want)}
+	j := reconcile.Job{Step: jobStep(step, want)}
 	switch step {
 	case stepNone:
 		if local.attachment != nil && local.attached.use != forArrival {

@@ -121,7 +121,7 @@ func EffectiveHardware(m *catalogv1.Machine) *argonv1.Hardware {
 // AsStarted returns a machine record that describes the guest as it is currently running. The
 // record omits spec changes that are in progress or that await a restart. This matters for a new
 // guest that takes over this guest's memory, because both guests must have the same hardware. A removed NIC that
-// the guest has kept appears only in the active hardware, and not in the spec.
+// the guest has kept appears only in the active hardware. If the guest has no other NIC, the spec keeps its list.
 func AsStarted(m *catalogv1.Machine) *catalogv1.Machine {
 	if m == nil || m.GetAssignment().GetActiveHardware() == nil {
 		return m

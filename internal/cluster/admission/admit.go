@@ -187,16 +187,17 @@ func candidate(s *argonv1.Server) (*argonv1.Server, error) {
 	}, nil
 }
 
-// newPort returns a port of a joining server that is neither a default nor in use by another server, or 0. Such a
+// newPort returns a port of a joining server that is neither its default nor in use by another server, or 0. Such a
 // port would be closed to all workloads, at the address of every server.
 func newPort(s *argonv1.Server, others []*argonv1.Server) uint32 {
-	known := []uint32{identity.DefaultAPIPort, identity.DefaultDataPort, identity.DefaultPeerPort, identity.DefaultEtcdPort}
-	for _, other := range others {
-		ports := record.ServerPorts(other)
-		known = append(known, ports[:]...)
-	}
-	for _, port := range record.ServerPorts(s) {
-		if !slices.Contains(known, port) {
+	var defaults argonv1.Server
+	identity.SetAddress(&defaults, "", identity.DefaultPorts())
+	for i, port := range record.ServerPorts(s) {
+		hasPort := func(other *argonv1.Server) bool {
+			ports := record.ServerPorts(other)
+			return slices.Contains(ports[:], port)
+		}
+		if port != record.ServerPorts(&defaults)[i] && !slices.ContainsFunc(others, hasPort) {
 			return port
 		}
 	}

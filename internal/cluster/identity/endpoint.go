@@ -165,6 +165,11 @@ type Ports struct {
 	Etcd int `json:"etcd"`
 }
 
+// DefaultPorts returns the ports of a server that has not chosen any.
+func DefaultPorts() Ports {
+	return Ports{API: DefaultAPIPort, Data: DefaultDataPort, Peer: DefaultPeerPort, Etcd: DefaultEtcdPort}
+}
+
 // SetAddress sets the address and ports in a server's record.
 func SetAddress(s *argonv1.Server, address string, ports Ports) {
 	s.Address = address

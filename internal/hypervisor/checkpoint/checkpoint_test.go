@@ -57,8 +57,10 @@ func write(t testing.TB, w io.Writer, data []byte) Totals {
 	return totals
 }
 
+const maxTestBytes = 16 * frameSize
+
 func read(stream []byte, id string) ([]byte, Totals, error) {
-	s, err := NewReader(bytes.NewReader(stream), id)
+	s, err := NewReader(bytes.NewReader(stream), id, maxTestBytes)
 	if err != nil {
 		return nil, Totals{}, err
 	}
@@ -149,6 +151,16 @@ func TestInvalidStreams(t *testing.T) {
 	}
 }
 
+func TestStreamIsLimited(t *testing.T) {
+	for size, want := range map[int]error{maxTestBytes: nil, maxTestBytes + 1: ErrDamaged} {
+		var stream bytes.Buffer
+		write(t, &stream, make([]byte, size))
+		if _, _, err := read(stream.Bytes(), id); !errors.Is(err, want) {
+			t.Errorf("read %d bytes: %v, want %v", size, err, want)
+		}
+	}
+}
+
 func TestNewerVersion(t *testing.T) {
 	var stream bytes.Buffer
 	write(t, &stream, nil)
@@ -197,7 +209,7 @@ func TestOnDevice(t *testing.T) {
 		t.Fatal(err)
 	}
 	dev.PowerCut()
-	s, err := NewReader(NewSource(t.Context(), dev), id)
+	s, err := NewReader(NewSource(t.Context(), dev), id, maxTestBytes)
 	if err != nil {
 		t.Fatal(err)
 	}

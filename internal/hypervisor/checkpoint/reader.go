@@ -16,6 +16,7 @@ type Reader struct {
 	r          io.Reader
 	decoder    *zstd.Decoder
 	maxSize    int
+	maxBytes   uint64
 	content    []byte // buffer for the stored payload
 	raw        []byte // buffer for the decompressed frame
 	unread     []byte // unread part of the current frame
@@ -25,8 +26,9 @@ type Reader struct {
 }
 
 // NewReader reads the stream header and checks that it belongs to checkpoint id. The caller must
-// close the Reader.
-func NewReader(r io.Reader, id string) (*Reader, error) {
+// close the Reader. A stream that decodes to more than maxBytes counts as damaged, because a small forged
+// stream can decode to terabytes.
+func NewReader(r io.Reader, id string, maxBytes uint64) (*Reader, error) {
 	b := make([]byte, headerSize)
 	if _, err := io.ReadFull(r, b); err != nil {
 		return nil, fmt.Errorf("read memory stream header: %w", eofAsDamaged(err))
@@ -39,7 +41,7 @@ func NewReader(r io.Reader, id string) (*Reader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create memory decompressor: %w", err)
 	}
-	return &Reader{r: r, decoder: decoder, maxSize: most, headerHash: sha256.New()}, nil
+	return &Reader{r: r, decoder: decoder, maxSize: most, maxBytes: maxBytes, headerHash: sha256.New()}, nil
 }
 
 // Close releases the decompressor.
@@ -80,6 +82,9 @@ func (s *Reader) next() error {
 	h, err := parseFrameHeader(b[:frameHeaderSize], number, s.maxSize)
 	if err != nil {
 		return err
+	}
+	if s.totals.Raw+uint64(h.raw) > s.maxBytes {
+		return damagedFrameError(number, "the stream is larger than %d bytes", s.maxBytes)
 	}
 	if cap(s.content) < int(h.stored) {
 		s.content = make([]byte, h.stored, s.maxSize)

@@ -193,6 +193,12 @@ func fragment6() exprs {
 	}
 }
 
+// moreFragments4 matches each IPv4 fragment but the last.
+func moreFragments4() exprs {
+	flag := []byte{0x20}
+	return join(masked(networkHeader, 6, flag), exprs{equals(flag)})
+}
+
 // deviceIn matches packets whose machine's tap device is in the given nftables set. If the boolean
 // argument is true, the match is inverted.
 func (d direction) deviceIn(taps *nftables.Set, none bool) exprs {

@@ -44,9 +44,8 @@ func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 	}
 	error4 := join(etherType(ip4), protocol(icmp), icmpType(unreachable))
 	error6 := join(etherType(ip6), protocol(icmp6), icmpType(packetTooBig))
-	moreFragments := []byte{0x20}
 	return []exprs{
-		join(error4, about(ipv4, of4), drop), join(error4, masked(networkHeader, 6, moreFragments), exprs{equals(moreFragments)}, drop),
+		join(error4, about(ipv4, of4), drop), join(error4, moreFragments4(), drop),
 		join(error6, about(ipv6, of6), drop), join(error6, fragment6(), drop), // Only a fragment has the header to load.
 	}
 }

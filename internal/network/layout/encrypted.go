@@ -96,7 +96,7 @@ func TunnelOverhead(o *argonv1.Overlay, server netip.Addr) int {
 }
 
 // InnerAddress returns a server's address inside the WireGuard tunnel. The address is derived from
-// the server's ID and lies in record.TunnelPrefix.
+// the server's ID and has the prefix record.TunnelPrefix.
 func InnerAddress(serverID string) netip.Addr {
 	sum := sha256.Sum256([]byte(serverID))
 	a := record.TunnelPrefix.Addr().As16()
