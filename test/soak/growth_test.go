@@ -1,10 +1,12 @@
 package soak
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -21,13 +23,15 @@ const (
 	// third is ignored, because caches and logs are still filling.
 	maxGrowth = 1.15
 	startTime = "process_start_time_seconds"
+	openFDs   = "process_open_fds"
 )
 
 var (
 	gauges = []string{
-		"go_memstats_heap_alloc_bytes", "process_resident_memory_bytes", "go_goroutines", "process_open_fds",
+		"go_memstats_heap_alloc_bytes", "process_resident_memory_bytes", "go_goroutines", openFDs,
 		"etcd_mvcc_db_total_size_in_use_in_bytes",
 	}
+	replicaFile = regexp.MustCompile(`/volumes/\w+/\d+/(superblock|layer-\d+\.\w+)\n`)
 	// survivableFaults break connections and fail requests, but restart no daemon.
 	survivableFaults = []Fault{Cut, Part, Mute, Partial, CutAll, Full}
 )
@@ -35,7 +39,7 @@ var (
 // TestSoakGrowth checks that the daemons' memory, goroutines and file descriptors and the catalog's size stay flat
 // under the random tester. TestSoakRandom cannot show a leak, because it kills each daemon every few minutes.
 //
-// With go test -artifacts, it keeps the profiles of each round, for go tool pprof -base, and the open files.
+// With go test -artifacts, it keeps the gauges, and the open files and the profiles of each round, for go tool pprof -base.
 func TestSoakGrowth(t *testing.T) {
 	if *minutes < 120 {
 		t.Skip("needs -minutes 120 or more, because a new cluster grows until its logs are full")
@@ -51,8 +55,10 @@ func TestSoakGrowth(t *testing.T) {
 				t.Error(err)
 			}
 			w.awaitRecovery()
-			w.saveProfiles(round)
-			for name, sum := range w.sumMetrics(append(gauges, startTime)) {
+			replicaFiles := w.saveProfiles(round)
+			sums := w.sumMetrics(append(gauges, startTime))
+			sums[openFDs] -= float64(replicaFiles) // Their number follows the random number of volumes and snapshots.
+			for name, sum := range sums {
 				samples[name] = append(samples[name], sum)
 			}
 		}
@@ -60,18 +66,23 @@ func TestSoakGrowth(t *testing.T) {
 	if starts := samples[startTime]; slices.Max(starts) != slices.Min(starts) {
 		t.Errorf("a daemon has restarted; the sums of the start times are %.0f", starts)
 	}
+	var figures bytes.Buffer
 	for _, name := range gauges {
 		before, after := lastTwoThirds(samples[name])
-		t.Logf("%s: median %.0f, then %.0f, of %.0f", name, before, after, samples[name])
+		fmt.Fprintf(&figures, "%s: median %.0f, then %.0f, of %.0f\n", name, before, after, samples[name])
 		if before == 0 || after > maxGrowth*before {
 			t.Errorf("%s has grown from %.0f to %.0f", name, before, after)
 		}
 	}
+	t.Log(figures.String())
+	if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "gauges.txt"), figures.Bytes(), 0o600); err != nil {
+		t.Error(err)
+	}
 }
 
 // saveProfiles also makes each daemon collect garbage, so that its metrics show only the live heap. That takes two
-// collections, because a sync.Pool keeps its contents through the first.
-func (w *soakEnv) saveProfiles(round uint64) {
+// collections, because a sync.Pool keeps its contents through the first. It returns the sum of countReplicaFiles.
+func (w *soakEnv) saveProfiles(round uint64) (replicaFiles int) {
 	for _, s := range w.Servers() {
 		for _, name := range []string{"goroutine", "heap", "heap"} {
 			path := filepath.Join(w.T.ArtifactDir(), fmt.Sprintf("%s-%s-%d.pprof", s.Name, name, round))
@@ -84,6 +95,28 @@ func (w *soakEnv) saveProfiles(round uint64) {
 		if err := errors.Join(err, os.WriteFile(path, []byte(files), 0o600)); err != nil {
 			w.T.Error(err)
 		}
+		replicaFiles += countReplicaFiles(files)
+	}
+	return replicaFiles
+}
+
+// countReplicaFiles counts the open files that a daemon needs for its replicas. It omits those that a leak would add: a
+// file that was deleted, and a file that is open more than once.
+func countReplicaFiles(openFiles string) int {
+	needed := map[string]bool{}
+	for file := range strings.Lines(openFiles) {
+		if replicaFile.MatchString(file) {
+			needed[file] = true
+		}
+	}
+	return len(needed)
+}
+
+func TestCountReplicaFiles(t *testing.T) {
+	const layer = "/s1/volumes/V/1/layer-2.data"
+	files := []string{layer, layer, "/s1/volumes/V/1/layer-1.data (deleted)", "/s1/volumes/V/1/superblock", "socket:[7]", ""}
+	if n := countReplicaFiles(strings.Join(files, "\n")); n != 2 {
+		t.Errorf("counted %d files, want 2", n)
 	}
 }
 
