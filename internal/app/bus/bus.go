@@ -177,7 +177,7 @@ func (b *bus) configureAccount(c *jwt.AccountClaims) {
 func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
-		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort,
+		HTTPHost: "127.0.0.1", HTTPPort: b.HealthPort, MaxClosedClients: keptClosedClients,
 		TrustedOperators: []*jwt.OperatorClaims{jwt.NewOperatorClaims(b.accounts.trusted)}, AccountResolver: b.accounts,
 		SystemAccount: b.system,
 		JetStream:     true, JetStreamDomain: b.Name, StoreDir: b.Dir, JetStreamMaxStore: b.capacity, SyncAlways: true,

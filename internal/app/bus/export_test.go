@@ -23,3 +23,11 @@ func (o *Options) SendServer(to chan<- *server.Server) {
 
 // KeyOf returns the key of an account.
 var KeyOf = keyOf
+
+// ClosedClients returns the number of closed connections that the mesh remembers, and the number of open ones.
+func (m *Mesh) ClosedClients() (closed, open int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	list, _ := m.nats.Connz(&server.ConnzOptions{State: server.ConnClosed})
+	return len(list.Conns), m.nats.NumClients()
+}

@@ -208,6 +208,16 @@ func TestContainerLimits(t *testing.T) {
 			t.Error("a second connection doubled the limit")
 		}
 	})
+	t.Run("closed connections", func(t *testing.T) { // Those of the tests above have been closed by now.
+		for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+			if _, open := mesh.ClosedClients(); open == 0 {
+				break
+			}
+		}
+		if closed, _ := mesh.ClosedClients(); closed > 1 {
+			t.Errorf("the subscriptions of %d closed connections are kept", closed)
+		}
+	})
 	t.Run("subject depth", func(t *testing.T) {
 		if output, _ := dialRaw(t, serve(t, mesh, "p")).exchange(hello + "SUB a" + strings.Repeat(".a", 100) + " 1\r\n"); !strings.Contains(output, "-ERR") {
 			t.Errorf("accepted a subject with 101 tokens: %q", output)

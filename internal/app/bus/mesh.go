@@ -24,6 +24,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
+// keptClosedClients is the number of closed connections whose subscriptions nats-server keeps for monitoring. Zero would
+// select its default of 10,000, which can take gigabytes.
+const keptClosedClients = 1
+
 const (
 	// Port is the TCP port for mesh routes between servers.
 	Port = 7446
@@ -227,7 +231,7 @@ func (m *Mesh) launch(ctx context.Context) error {
 		// nats-server needs a client port to form routes. No other process can use that port,
 		// because connecting requires a secret that only this process has.
 		ServerName: m.ServerID, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true,
-		MaxPayload: maxPayloadBytes, MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens,
+		MaxPayload: maxPayloadBytes, MaxPending: maxPendingBytes, MaxSubTokens: maxSubjectTokens, MaxClosedClients: keptClosedClients,
 		NoSystemAccount: true, TrustedKeys: []string{known.trusted}, AccountResolver: known, CustomClientAuthentication: known,
 		Routes: routes,
 		Cluster: server.ClusterOpts{
