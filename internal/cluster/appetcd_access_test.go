@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -190,6 +191,8 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		{"comparison of a range", []clientv3.Op{clientv3.OpTxn(compareAll, nil, nil)}, tooLarge},
 		{"delete with previous values", []clientv3.Op{clientv3.OpDelete("big/", clientv3.WithPrefix(), clientv3.WithPrevKV())}, tooLarge},
 		{"reread own write", append([]clientv3.Op{clientv3.OpPut("new", "x")}, repeat(32, clientv3.OpGet("new"))...), "reads a key more than"},
+		{"repeated count", repeat(5, scan(clientv3.WithCountOnly())[0]), "reads a key more than"},
+		{"repeated deletion", repeat(5, clientv3.OpDelete("none/", clientv3.WithPrefix())), "reads a key more than"},
 		{"many operations", repeat(600, clientv3.OpDelete("none")), "more than 512"},
 	} {
 		_, err := c.Txn(ctx).Then(tt.ops...).Commit()
@@ -213,6 +216,67 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	for path, want := range map[string]string{"/kv/?prefix": `"more":true`, "/kv/?prefix&watch": `"key":"big/5"`} {
 		if !voter.socketResponseContains("p", path, want) {
 			t.Errorf("GET %s did not read in pages: no %s in the response", path, want)
+		}
+	}
+}
+
+// pendingEvents returns the number of events that the etcd members of this process have neither sent nor discarded.
+func pendingEvents(t *testing.T) float64 {
+	families, err := prometheus.DefaultGatherer.Gather()
+	for _, f := range families {
+		if f.GetName() == "etcd_debugging_mvcc_pending_events_total" {
+			return f.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	t.Fatalf("etcd does not report its pending events: %v", err)
+	return 0
+}
+
+// The test is not parallel, because all members in the process share the metric.
+func TestCanceledWatchesLeaveNoEvents(t *testing.T) {
+	ctx, voter := t.Context(), newTestCluster(t).first()
+	put, err := voter.appEtcd().Put(ctx, "hot", strings.Repeat("x", 256<<10))
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream, err := etcdserverpb.NewWatchClient(voter.appEtcd().ActiveConnection()).Watch(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// await sends n requests, and receives responses until n of them have matched.
+	await := func(n int, request func(i int) *etcdserverpb.WatchRequest, matches func(*etcdserverpb.WatchResponse) bool) {
+		for i := range n {
+			if err := stream.Send(request(i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for n > 0 {
+			if res, err := stream.Recv(); err != nil {
+				t.Fatal(err)
+			} else if matches(res) {
+				n--
+			}
+		}
+	}
+	const watches, rounds = 100, 12 // etcd must also forget some of them.
+	before := pendingEvents(t)
+	for round := range rounds {
+		id := func(i int) int64 { return int64(1 + round*watches + i) }
+		await(watches, func(i int) *etcdserverpb.WatchRequest {
+			create := &etcdserverpb.WatchCreateRequest{Key: []byte("hot"), StartRevision: put.Header.Revision, WatchId: id(i)}
+			return &etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}}
+		}, (*etcdserverpb.WatchResponse).GetCreated)
+		if _, err := stream.Recv(); err != nil { // The other events are queued behind this one.
+			t.Fatal(err)
+		}
+		await(watches, func(i int) *etcdserverpb.WatchRequest {
+			cancel := &etcdserverpb.WatchCancelRequest{WatchId: id(i)}
+			return &etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CancelRequest{CancelRequest: cancel}}
+		}, (*etcdserverpb.WatchResponse).GetCanceled)
+	}
+	for deadline := time.Now().Add(timeout); pendingEvents(t) > before; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("etcd keeps %.0f events of canceled watches", pendingEvents(t)-before)
 		}
 	}
 }

@@ -10,8 +10,9 @@ import (
 // claimTable tracks the queue tasks that an instance has claimed, and their time limits. If the
 // daemon exits, the tasks are released when the instance's etcd lease expires.
 type claimTable struct {
-	mu  sync.Mutex
-	all map[taskClaim]claimTimer
+	mu sync.Mutex
+	// all has the latest claim on each task, by the claim's key.
+	all map[string]claimTimer
 }
 
 // taskClaim is one worker's claim on one task.
@@ -21,6 +22,7 @@ type taskClaim struct {
 }
 
 type claimTimer struct {
+	number  int64
 	session *session
 	timer   *time.Timer
 }
@@ -30,9 +32,15 @@ func (d *backend) startClaimTimer(l *session, t taskClaim, after time.Duration) 
 	d.claims.mu.Lock()
 	defer d.claims.mu.Unlock()
 	if d.claims.all == nil {
-		d.claims.all = map[taskClaim]claimTimer{}
+		d.claims.all = map[string]claimTimer{}
 	}
-	d.claims.all[t] = claimTimer{session: l, timer: time.AfterFunc(after, func() {
+	if old, ok := d.claims.all[t.key]; ok {
+		if old.number > t.number {
+			return
+		}
+		old.timer.Stop()
+	}
+	d.claims.all[t.key] = claimTimer{number: t.number, session: l, timer: time.AfterFunc(after, func() {
 		if !d.requests.TryRLock() {
 			return // the instance has exited
 		}
@@ -46,19 +54,27 @@ func (d *backend) startClaimTimer(l *session, t taskClaim, after time.Duration) 
 func (a *claimTable) extend(t taskClaim, after time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	l, ok := a.all[t]
-	if !ok || l.session.expired() || !l.timer.Stop() {
+	l, ok := a.all[t.key]
+	if !ok || l.number != t.number || l.session.expired() || !l.timer.Stop() {
 		return false
 	}
 	l.timer.Reset(after)
 	return true
 }
 
+// remove forgets a claim, and any earlier claim on the same task.
 func (a *claimTable) remove(t taskClaim) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if l, ok := a.all[t]; ok {
+	if l, ok := a.all[t.key]; ok && l.number <= t.number {
 		l.timer.Stop()
-		delete(a.all, t)
+		delete(a.all, t.key)
 	}
+}
+
+// isFull reports whether the instance may claim no further task.
+func (a *claimTable) isFull() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.all) >= MaxClaims
 }

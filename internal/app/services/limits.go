@@ -31,6 +31,8 @@ const (
 	// MaxRequests limits one container's requests in progress, including held locks and watch
 	// streams.
 	MaxRequests = 512
+	// MaxClaims limits the tasks that one container has claimed.
+	MaxClaims = 16384
 	// MaxMessageBytes limits one request to etcd's API, in gRPC or JSON.
 	MaxMessageBytes = 2 << 20
 	// MaxInputBytes limits the bodies of all requests in progress.
@@ -53,7 +55,8 @@ var (
 	errTooManyRequests = httpError{
 		http.StatusTooManyRequests, fmt.Sprintf("too many requests in progress (limit: %d per container)", MaxRequests),
 	}
-	errTooMuchInput = httpError{
+	errTooManyClaims = httpError{http.StatusTooManyRequests, fmt.Sprintf("too many claimed tasks (limit: %d per container)", MaxClaims)}
+	errTooMuchInput  = httpError{
 		http.StatusTooManyRequests,
 		fmt.Sprintf("too much request data in progress (limit: %d MiB per container)", MaxInputBytes>>20),
 	}

@@ -2,11 +2,13 @@ package services_test
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -66,7 +68,7 @@ func TestContainerLimits(t *testing.T) {
 		"connections": testConnectionLimit, "requests": testRequestLimit, "request size": testRequestSize,
 		"input": testInputLimit, "long stream": testLongStream, "unread responses": testBacklog, "unread events": testSlowWatcher,
 		"watches": testWatchLimit, "watch streams": testWatchStreamLimit, "leases": testLeaseLimit,
-		"request complexity": testRequestComplexity, "key length": testKeyLength,
+		"request complexity": testRequestComplexity, "key length": testKeyLength, "cleanup": testCleanupLimit,
 	} {
 		t.Run(name, func(t *testing.T) {
 			test(t, serve(t, etcd, name, 1))
@@ -236,6 +238,25 @@ func testBacklog(t *testing.T, s *socket) {
 		}
 	}
 	t.Error("the daemon holds twice the limit in unread responses")
+}
+
+// Each failed request for a lock leaves a deletion that is retried, and that fails while there are unread responses.
+func testCleanupLimit(t *testing.T, s *socket) {
+	const requests = 100
+	testBacklog(t, s)
+	for range requests {
+		s.send("POST /lock/a HTTP/1.1\r\nHost: a\r\n\r\n")
+	}
+	var retrying int
+	eventually(t, "all requests have failed", func() bool {
+		stacks := make([]byte, 16<<20)
+		stacks = stacks[:runtime.Stack(stacks, true)]
+		retrying = bytes.Count(stacks, []byte(").drop.func1("))
+		return retrying+bytes.Count(stacks, []byte(").drop(")) >= requests
+	})
+	if retrying >= requests {
+		t.Errorf("%d deletions are retried at once", retrying)
+	}
 }
 
 func testSlowWatcher(t *testing.T, s *socket) {

@@ -141,6 +141,9 @@ func (d *backend) takeTask(w http.ResponseWriter, r *http.Request, q queue) erro
 	if _, err := readBody(w, r); err != nil { // net/http detects a closed connection only after the body is read
 		return err
 	}
+	if d.claims.isFull() {
+		return errTooManyClaims
+	}
 	l, err := d.awaitSession(r.Context())
 	if err != nil {
 		return err
@@ -302,10 +305,11 @@ func (d *backend) extendTask(w http.ResponseWriter, r *http.Request, q queue, id
 
 // removeTask deletes a task and its result, even if the task is claimed.
 func (d *backend) removeTask(w http.ResponseWriter, r *http.Request, q queue, id string) error {
-	_, err := d.internal.Txn(r.Context()).Then(
+	res, err := d.internal.Txn(r.Context()).Then(
 		clientv3.OpDelete(q.task(id)), clientv3.OpDelete(q.claimKey(id)), clientv3.OpDelete(q.result(id)),
 	).Commit()
 	if err == nil {
+		d.claims.remove(taskClaim{q.claimKey(id), res.Header.Revision})
 		w.WriteHeader(http.StatusNoContent)
 	}
 	return err

@@ -115,6 +115,8 @@ type backend struct {
 	backlog                 *appetcd.Gauge
 	current                 currentSession
 	claims                  claimTable
+	// dropping has one element for each pending drop.
+	dropping chan struct{}
 }
 
 // open returns the backend, creating it on the first request that needs it.
@@ -140,7 +142,7 @@ func (s *service) open(ctx context.Context) (*backend, error) {
 	lasting := context.WithoutCancel(s.running) // cleanup continues after the instance has exited
 	d := &backend{service: s, keys: space.Client(lasting), internal: own.WithoutQuota().Client(lasting), metered: own.Client(lasting)}
 	d.etcd, d.backlog = newEtcd(space, d.keys), app.Backlog()
-	d.current.changed = make(chan struct{})
+	d.current.changed, d.dropping = make(chan struct{}), make(chan struct{}, maxDrops)
 	s.tasks.Go(d.maintainSession)
 	s.opened = d
 	return d, nil

@@ -26,6 +26,9 @@ const (
 	// left to expire.
 	revokeTimeout = 2 * time.Second
 
+	// maxDrops limits the deletions that an instance retries in the background.
+	maxDrops = 64
+
 	memberPrefix = "member/"
 )
 
@@ -166,9 +169,16 @@ func (d *backend) revoke(l *session) {
 }
 
 // drop deletes one of a session's keys in the background if the conditions hold. It retries until
-// it succeeds or the session ends. Ending the session deletes the key anyway.
+// it succeeds or the session ends. Ending the session deletes the key anyway. drop waits while
+// maxDrops other deletions are pending.
 func (d *backend) drop(l *session, key string, conditions ...clientv3.Cmp) {
+	select {
+	case d.dropping <- struct{}{}:
+	case <-l.ctx.Done():
+		return
+	}
 	d.tasks.Go(func() {
+		defer func() { <-d.dropping }()
 		for !l.expired() {
 			ctx, cancel := context.WithTimeout(l.ctx, l.attemptTimeout())
 			_, err := d.internal.Txn(ctx).If(conditions...).Then(clientv3.OpDelete(key)).Commit()

@@ -264,14 +264,19 @@ func (s watchStream) RecvMsg(m any) error {
 }
 
 func (s watchStream) SendMsg(m any) error {
+	r, _ := m.(*etcdserverpb.WatchResponse)
+	if s.cost.IsLate(r) {
+		return nil
+	}
 	server, err := s.guard.server()
-	if r, ok := m.(*etcdserverpb.WatchResponse); ok && err == nil {
+	if err == nil {
 		err = s.cost.Response(s.Context(), server.KV(), r)
 	}
 	if err != nil {
 		s.end(err) // otherwise etcd would keep the stream open and drop its events
 		return err
 	}
+	defer s.cost.Sent(r)
 	return s.ServerStream.SendMsg(m)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -31,6 +32,8 @@ const (
 	// calls that load little data (see footprint.small), and largeCalls applies to all other calls.
 	// A call that would exceed its limit waits.
 	smallCalls, largeCalls = 16, 2
+	// abandonedCallTime is how long a large call still counts after it was canceled, because etcd carries it out anyway.
+	abandonedCallTime = time.Second
 )
 
 var (
@@ -111,12 +114,18 @@ type limitedKV struct {
 func limited[Q, A any](
 	ctx context.Context, b *budget, call func(context.Context, Q, ...grpc.CallOption) (*A, error), request Q, options []grpc.CallOption,
 ) (*A, error) {
-	release, err := b.acquire(ctx, footprintOf(request).small())
+	small := footprintOf(request).small()
+	release, err := b.acquire(ctx, small)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
-	return call(ctx, request, options...)
+	res, err := call(ctx, request, options...)
+	if err != nil && ctx.Err() != nil && !small {
+		time.AfterFunc(abandonedCallTime, release)
+	} else {
+		release()
+	}
+	return res, err
 }
 
 func (l limitedKV) Range(ctx context.Context, r *etcdserverpb.RangeRequest, o ...grpc.CallOption) (*etcdserverpb.RangeResponse, error) {

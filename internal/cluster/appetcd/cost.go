@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
@@ -49,7 +50,10 @@ type footprint struct {
 	// reads holds the request's range reads, whose results stay in memory until the response is
 	// sent. The "scans" field holds the transaction comparisons that cover a key range.
 	reads, scans []*etcdserverpb.RangeRequest
-	operations   int
+	// walks holds the counts and deletions of key ranges. They load nothing, but visit each key in etcd's index, and in a
+	// transaction that writes, all other writes wait for that.
+	walks      []*etcdserverpb.RangeRequest
+	operations int
 }
 
 func footprintOf(request any) *footprint {
@@ -58,14 +62,21 @@ func footprintOf(request any) *footprint {
 		f.operations++
 		switch r := part.(type) {
 		case *etcdserverpb.RangeRequest:
-			f.reads = append(f.reads, r)
+			if !r.GetCountOnly() {
+				f.reads = append(f.reads, r)
+			} else if len(r.GetRangeEnd()) > 0 {
+				f.walks = append(f.walks, r)
+			}
 		case *etcdserverpb.PutRequest:
 			if r.GetPrevKv() || r.GetIgnoreValue() { // IgnoreValue writes the old value again
 				f.reads = append(f.reads, &etcdserverpb.RangeRequest{Key: r.GetKey()})
 			}
 		case *etcdserverpb.DeleteRangeRequest:
+			keys := &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()}
 			if r.GetPrevKv() {
-				f.reads = append(f.reads, &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()})
+				f.reads = append(f.reads, keys)
+			} else if len(r.GetRangeEnd()) > 0 {
+				f.walks = append(f.walks, keys)
 			}
 		case *etcdserverpb.Compare:
 			if len(r.GetRangeEnd()) > 0 {
@@ -104,26 +115,27 @@ func walk(request any, visit func(any)) {
 	}
 }
 
-// small reports whether the request loads at most two values. Two values never exceed the size
-// limit for a response.
+// small reports whether the request loads at most two values, and covers no range. Two values never
+// exceed the size limit for a response.
 func (f *footprint) small() bool {
 	for _, r := range f.reads {
 		if len(r.GetRangeEnd()) > 0 {
 			return false
 		}
 	}
-	return len(f.reads) <= 2 && len(f.scans) == 0
+	return len(f.reads) <= 2 && len(f.scans)+len(f.walks) == 0
 }
 
-// repeatsReads reports whether any key is included in more than maxReadsPerKey reads. It checks
-// only the start key of each range, because the greatest overlap always occurs at one of those
-// keys.
+// repeatsReads reports whether any key is included in more than maxReadsPerKey reads, scans and
+// walks. It checks only the start key of each range, because the greatest overlap always occurs at one
+// of those keys.
 func (f *footprint) repeatsReads() bool {
-	for _, start := range f.reads {
+	all := slices.Concat(f.reads, f.scans, f.walks)
+	for _, start := range all {
 		count := 0
-		for _, r := range f.reads {
+		for _, r := range all {
 			order := bytes.Compare(start.GetKey(), r.GetKey())
-			if !r.GetCountOnly() && (order == 0 || order > 0 && bytes.Compare(start.GetKey(), r.GetRangeEnd()) < 0) {
+			if order == 0 || order > 0 && bytes.Compare(start.GetKey(), r.GetRangeEnd()) < 0 {
 				count++
 			}
 		}
@@ -149,7 +161,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 	}
 	remaining := MaxResponseBytes
 	for _, r := range append(f.reads, f.scans...) {
-		if r.GetCountOnly() || !bytes.HasPrefix(r.GetKey(), []byte(dataPrefix)) {
+		if !bytes.HasPrefix(r.GetKey(), []byte(dataPrefix)) {
 			continue
 		}
 		loaded, err := measure(ctx, store, r, remaining)

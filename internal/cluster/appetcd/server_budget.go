@@ -59,6 +59,8 @@ type ServerStream struct {
 	containers func() int64
 	count      *watchCount
 	cost       WatchCost
+	// canceled lists the canceled watches that etcd has not forgotten, oldest first. Only Sent uses it.
+	canceled []int64
 
 	mu sync.Mutex
 	// catchUp is the size in bytes of the past events that this stream has requested and that have
