@@ -75,6 +75,9 @@ func TestLostMachineIsResumed(t *testing.T) {
 			f.checkpoint("c", cpTaking, time.Minute).ServerId = "a"
 		}, "b", "machine-resumed-from"},
 		{"no checkpoint", func(fixture, *catalogv1.Machine) {}, "", "machine-not-resumed"},
+		{"memory was reduced", func(f fixture, m *catalogv1.Machine) {
+			f.checkpoint("c", cpReady, time.Minute).Machine.Spec.MemoryBytes = 2 * m.GetSpec().GetMemoryBytes()
+		}, "", "machine-not-resumed"},
 		{"NIC was removed", func(f fixture, _ *catalogv1.Machine) {
 			f.checkpoint("c", cpReady, time.Minute).Machine.Spec.Networks = []*argonv1.NetworkInterface{{Mac: "a", NetworkId: "n"}}
 		}, "", "machine-not-resumed"},

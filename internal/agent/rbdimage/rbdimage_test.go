@@ -32,7 +32,9 @@ func TestTasksOfAProjectAreLimited(t *testing.T) {
 		ceph := &stalledCeph{started: map[string]int{}}
 		r := Reconciler{Images: ceph, Turns: &pace.Callers{}}
 		start := func(project string, task rbd.Task) {
-			go func() { _ = r.maintain(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Project: project}}, nil, task) }()
+			go func() {
+				_ = r.maintain(t.Context(), &catalogv1.Volume{Meta: &argonv1.Meta{Project: project}}, nil, task)
+			}()
 		}
 		for range 2 * pace.Concurrency {
 			start("busy", rbd.TaskFlatten)

@@ -24,6 +24,8 @@ var limits = []limit{
 	{"published ports", MaxPublishedPorts, publishedPorts, formatCount},
 	{"apps", 2048, func(st *catalog.State) uint64 { return countRecords(&st.Apps) }, formatCount},
 	{"volumes", 16384, volumeCount, formatCount},
+	// Each replica keeps three files open for each snapshot.
+	{"snapshots", 16384, snapshotCount, formatCount},
 	// Each of these mounts is matched against the project's volumes.
 	{"mounts with " + appplan.InstancePlaceholder, 256, perInstanceMounts, formatCount},
 	// All rules that name an instance are rewritten in the transaction that creates or deletes it.
@@ -55,6 +57,18 @@ func volumeCount(st *catalog.State) uint64 {
 		instances, _ := instanceCounts(st, app.GetSpec())
 		for range reservations(st, app, instances) {
 			n++
+		}
+		return n
+	})
+}
+
+// snapshotCount omits temporary snapshots, so that a project at the limit can still be backed up.
+func snapshotCount(st *catalog.State) uint64 {
+	return sumRecords(&st.Volumes, func(v *catalogv1.Volume) (n int) {
+		for _, s := range v.GetSnapshots() {
+			if s.GetTemporaryFor() == nil {
+				n++
+			}
 		}
 		return n
 	})

@@ -2,6 +2,7 @@ package tenancy
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -24,6 +25,9 @@ func TestFixedLimits(t *testing.T) {
 		"apps":    {2048, app(0)},
 		"mounts":  {256, app(0, perInstance)},
 		"volumes": {1, app(10_000, perInstance)},
+		"snapshots": {256, func(st *catalog.State, meta *argonv1.Meta) {
+			st.Volumes.Put(meta.GetId(), &catalogv1.Volume{Meta: meta, Snapshots: slices.Repeat([]*argonv1.Snapshot{{}}, 64)})
+		}},
 		"firewall rules": {512, func(st *catalog.State, meta *argonv1.Meta) {
 			st.Firewall.Put(meta.GetId(), &catalogv1.FirewallRule{Meta: meta})
 		}},

@@ -316,11 +316,26 @@ func baseOf(st *catalog.State, txn *catalog.Txn, want CreateOptions) (cloneSourc
 		if err := checkSnapshotUsable(parent, s); err != nil {
 			return cloneSource{}, err
 		}
+		if cloneDepth(st, parent) >= maxCloneDepth {
+			return cloneSource{}, resource.Errorf(resource.ReasonTooMany,
+				"%s: volume %s ends a chain of %d linked clones: flatten it first", is, want.Parent, maxCloneDepth)
+		}
 		txn.Touch(parent)
 		base := &argonv1.Base{VolumeId: parent.GetMeta().GetId(), SnapshotId: s.GetId()}
 		return cloneSource{base, "snapshot " + want.Parent + "/" + want.Snapshot, s.GetSizeBytes()}, nil
 	}
 	return cloneSource{}, nil
+}
+
+// maxCloneDepth limits a chain of linked clones. Whatever reads the last clone must open all of its ancestors.
+const maxCloneDepth = 32
+
+// cloneDepth returns the number of volumes on which v depends, up to maxCloneDepth.
+func cloneDepth(st *catalog.State, v *catalogv1.Volume) (depth int) {
+	for ; v.GetBase().GetVolumeId() != "" && depth < maxCloneDepth; depth++ {
+		v = st.Volumes.Get(v.GetBase().GetVolumeId())
+	}
+	return depth
 }
 
 // ReplicasSettled reports whether a new volume has no more replicas to wait for. Replicas on

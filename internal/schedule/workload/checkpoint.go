@@ -135,7 +135,7 @@ func CheckpointsOf(st *catalog.State, machineID string) []*catalogv1.Checkpoint 
 func LastCheckpoint(st *catalog.State, machineID string) *catalogv1.Checkpoint {
 	has := st.Machines.Get(machineID).GetSpec()
 	for _, c := range slices.Backward(CheckpointsOf(st, machineID)) {
-		gone := lacksDevices(has, record.AsStarted(c.GetMachine()).GetSpec())
+		gone := lacksHardware(has, record.AsStarted(c.GetMachine()).GetSpec())
 		// A restored catalog does not know whether its last checkpoint is the machine's last one.
 		outdated := c.GetTaken().AsTime().Before(st.Cluster.GetRecovered().AsTime())
 		if !record.ForSuspend(c) && !gone && !outdated && Unusable(st, c) == "" {
@@ -145,15 +145,16 @@ func LastCheckpoint(st *catalog.State, machineID string) *catalogv1.Checkpoint {
 	return nil
 }
 
-// lacksDevices reports whether the memory that was saved with a spec refers to a disk or a NIC that the machine no
-// longer has.
-func lacksDevices(has, saved *argonv1.MachineSpec) bool {
+// lacksHardware reports whether the guest that was saved with a spec needs a disk, a NIC, vCPUs or memory that the
+// machine no longer has. Quotas and placement count only the machine's current size.
+func lacksHardware(has, saved *argonv1.MachineSpec) bool {
 	lacksDisk := func(id string) bool { return !slices.Contains(has.GetVolumeIds(), id) }
 	lacksNIC := func(n *argonv1.NetworkInterface) bool {
 		now := record.InterfaceWithMAC(has.GetNetworks(), n.GetMac())
 		return now == nil || now.GetNetworkId() != n.GetNetworkId()
 	}
-	return slices.ContainsFunc(saved.GetVolumeIds(), lacksDisk) || slices.ContainsFunc(saved.GetNetworks(), lacksNIC)
+	return saved.GetCpus() > has.GetCpus() || saved.GetMemoryBytes() > has.GetMemoryBytes() ||
+		slices.ContainsFunc(saved.GetVolumeIds(), lacksDisk) || slices.ContainsFunc(saved.GetNetworks(), lacksNIC)
 }
 
 // Unusable returns a one-line reason why a checkpoint cannot be resumed, or "" if the catalog
