@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -163,6 +165,15 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		each = append(each, clientv3.OpGet(key))
 		rewrites = append(rewrites, clientv3.OpPut(key, "", clientv3.WithIgnoreValue()))
 	}
+	for keys := range slices.Chunk(rand.Perm(appetcd.MaxDeletedKeys+1), 100) {
+		var puts []clientv3.Op
+		for _, n := range keys {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("many/", n), ""))
+		}
+		if _, err := c.Txn(ctx).Then(puts...).Commit(); err != nil {
+			t.Fatal(err)
+		}
+	}
 	repeat := func(n int, op clientv3.Op) (ops []clientv3.Op) {
 		for range n {
 			ops = append(ops, op)
@@ -193,6 +204,9 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 		{"reread own write", append([]clientv3.Op{clientv3.OpPut("new", "x")}, repeat(32, clientv3.OpGet("new"))...), "reads a key more than"},
 		{"repeated count", repeat(5, scan(clientv3.WithCountOnly())[0]), "reads a key more than"},
 		{"repeated deletion", repeat(5, clientv3.OpDelete("none/", clientv3.WithPrefix())), "reads a key more than"},
+		{"repeated comparison", repeat(5, clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.Version("big/1"), ">", 0)}, nil, nil)), "reads a key more than"},
+		{"deletion of many keys", []clientv3.Op{clientv3.OpDelete("many/", clientv3.WithPrefix())}, "deletes more than"},
+		{"deletion of fewer keys", []clientv3.Op{clientv3.OpDelete("many/1", clientv3.WithPrefix())}, ""},
 		{"many operations", repeat(600, clientv3.OpDelete("none")), "more than 512"},
 	} {
 		_, err := c.Txn(ctx).Then(tt.ops...).Commit()

@@ -32,7 +32,7 @@ const (
 	// streams.
 	MaxRequests = 512
 	// MaxClaims limits the tasks that one container has claimed.
-	MaxClaims = 16384
+	MaxClaims = 1024
 	// MaxMessageBytes limits one request to etcd's API, in gRPC or JSON.
 	MaxMessageBytes = 2 << 20
 	// MaxInputBytes limits the bodies of all requests in progress.

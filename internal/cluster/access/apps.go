@@ -264,10 +264,16 @@ func (s watchStream) RecvMsg(m any) error {
 }
 
 func (s watchStream) SendMsg(m any) error {
-	r, _ := m.(*etcdserverpb.WatchResponse)
-	if s.cost.IsLate(r) {
-		return nil
+	next, _ := m.(*etcdserverpb.WatchResponse)
+	for _, r := range s.cost.Ordered(next) {
+		if err := s.send(r); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+func (s watchStream) send(r *etcdserverpb.WatchResponse) error {
 	server, err := s.guard.server()
 	if err == nil {
 		err = s.cost.Response(s.Context(), server.KV(), r)
@@ -277,7 +283,7 @@ func (s watchStream) SendMsg(m any) error {
 		return err
 	}
 	defer s.cost.Sent(r)
-	return s.ServerStream.SendMsg(m)
+	return s.ServerStream.SendMsg(r)
 }
 
 // scopedStream is a gRPC stream that fails at the first message about an app that the calling

@@ -32,7 +32,7 @@ const (
 	// calls that load little data (see footprint.small), and largeCalls applies to all other calls.
 	// A call that would exceed its limit waits.
 	smallCalls, largeCalls = 16, 2
-	// abandonedCallTime is how long a large call still counts after it was canceled, because etcd carries it out anyway.
+	// abandonedCallTime is how long a call still counts after it was canceled, because etcd carries it out anyway.
 	abandonedCallTime = time.Second
 )
 
@@ -70,6 +70,7 @@ func (g *Gauge) TryAdd(n, limit int64) bool {
 type budget struct {
 	backlog                                 Gauge
 	watches, watchStreams, keepAliveStreams Gauge
+	watched                                 rangeSet
 	// small and large are semaphores that limit the container's concurrent etcd calls. The first is
 	// for calls that load little data, and the second is for all other calls.
 	small, large chan struct{}
@@ -114,13 +115,12 @@ type limitedKV struct {
 func limited[Q, A any](
 	ctx context.Context, b *budget, call func(context.Context, Q, ...grpc.CallOption) (*A, error), request Q, options []grpc.CallOption,
 ) (*A, error) {
-	small := footprintOf(request).small()
-	release, err := b.acquire(ctx, small)
+	release, err := b.acquire(ctx, footprintOf(request).small())
 	if err != nil {
 		return nil, err
 	}
 	res, err := call(ctx, request, options...)
-	if err != nil && ctx.Err() != nil && !small {
+	if err != nil && ctx.Err() != nil {
 		time.AfterFunc(abandonedCallTime, release)
 	} else {
 		release()

@@ -48,11 +48,13 @@ var (
 // includes both the success and the failure branch.
 type footprint struct {
 	// reads holds the request's range reads, whose results stay in memory until the response is
-	// sent. The "scans" field holds the transaction comparisons that cover a key range.
+	// sent. The "scans" field holds the transaction's comparisons of app data, which load values too.
 	reads, scans []*etcdserverpb.RangeRequest
 	// walks holds the counts and deletions of key ranges. They load nothing, but visit each key in etcd's index, and in a
 	// transaction that writes, all other writes wait for that.
-	walks      []*etcdserverpb.RangeRequest
+	walks []*etcdserverpb.RangeRequest
+	// deletions holds the key ranges that the request deletes.
+	deletions  []*etcdserverpb.RangeRequest
 	operations int
 }
 
@@ -73,13 +75,16 @@ func footprintOf(request any) *footprint {
 			}
 		case *etcdserverpb.DeleteRangeRequest:
 			keys := &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()}
+			if len(r.GetRangeEnd()) > 0 {
+				f.deletions = append(f.deletions, keys)
+			}
 			if r.GetPrevKv() {
 				f.reads = append(f.reads, keys)
 			} else if len(r.GetRangeEnd()) > 0 {
 				f.walks = append(f.walks, keys)
 			}
 		case *etcdserverpb.Compare:
-			if len(r.GetRangeEnd()) > 0 {
+			if len(r.GetRangeEnd()) > 0 || bytes.HasPrefix(r.GetKey(), []byte(dataPrefix)) {
 				f.scans = append(f.scans, &etcdserverpb.RangeRequest{Key: r.GetKey(), RangeEnd: r.GetRangeEnd()})
 			}
 		}
@@ -115,22 +120,16 @@ func walk(request any, visit func(any)) {
 	}
 }
 
-// small reports whether the request loads at most two values, and covers no range. Two values never
-// exceed the size limit for a response.
+// small reports whether the request returns at most two values, compares at most two, and covers no range. Such a
+// request never exceeds the size limit.
 func (f *footprint) small() bool {
-	for _, r := range f.reads {
-		if len(r.GetRangeEnd()) > 0 {
-			return false
-		}
-	}
-	return len(f.reads) <= 2 && len(f.scans)+len(f.walks) == 0
+	isRange := func(r *etcdserverpb.RangeRequest) bool { return len(r.GetRangeEnd()) > 0 }
+	return len(f.reads) <= 2 && len(f.scans) <= 2 && !slices.ContainsFunc(slices.Concat(f.reads, f.scans, f.walks), isRange)
 }
 
-// repeatsReads reports whether any key is included in more than maxReadsPerKey reads, scans and
-// walks. It checks only the start key of each range, because the greatest overlap always occurs at one
-// of those keys.
-func (f *footprint) repeatsReads() bool {
-	all := slices.Concat(f.reads, f.scans, f.walks)
+// repeatsReads reports whether any key is included in more than maxReadsPerKey of the ranges. It checks
+// only the start key of each range, because the greatest overlap always occurs at one of those keys.
+func repeatsReads(all []*etcdserverpb.RangeRequest) bool {
 	for _, start := range all {
 		count := 0
 		for _, r := range all {
@@ -156,7 +155,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 		return errTooManyOperations
 	case f.small():
 		return nil
-	case f.repeatsReads():
+	case repeatsReads(slices.Concat(f.reads, f.walks)), repeatsReads(f.scans):
 		return errRepeatedReads
 	}
 	remaining := MaxResponseBytes
@@ -170,6 +169,24 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 		}
 		if remaining -= loaded; remaining < 0 {
 			return ErrResponseTooLarge
+		}
+	}
+	return checkDeletions(ctx, store, f.deletions)
+}
+
+// checkDeletions enforces MaxDeletedKeys. It exempts the deletion of a whole app by Remove, whose keys nothing watches.
+func checkDeletions(ctx context.Context, store mvcc.ReadView, deletions []*etcdserverpb.RangeRequest) error {
+	remaining := MaxDeletedKeys
+	for _, r := range deletions {
+		if _, partition, _ := bytes.Cut(bytes.TrimPrefix(r.GetKey(), []byte(dataPrefix)), []byte("/")); len(partition) == 0 {
+			continue
+		}
+		keys, err := store.Range(ctx, r.GetKey(), r.GetRangeEnd(), mvcc.RangeOptions{CountOnly: true})
+		if err != nil {
+			return status.Errorf(codes.Unavailable, "count the keys to delete: %v", err)
+		}
+		if remaining -= keys.Count; remaining < 0 {
+			return errDeletesTooMany
 		}
 	}
 	return nil

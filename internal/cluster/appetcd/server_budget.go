@@ -61,6 +61,8 @@ type ServerStream struct {
 	cost       WatchCost
 	// canceled lists the canceled watches that etcd has not forgotten, oldest first. Only Sent uses it.
 	canceled []int64
+	// early holds the responses that Ordered delays.
+	early []*etcdserverpb.WatchResponse
 
 	mu sync.Mutex
 	// catchUp is the size in bytes of the past events that this stream has requested and that have

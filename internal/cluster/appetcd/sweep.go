@@ -2,13 +2,17 @@ package appetcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 )
 
-// Sweep deletes the keys of apps that no longer exist. Such keys remain if the removal of an app
+// Sweep deletes the keys and the leases of apps that no longer exist. Such keys remain if the removal of an app
 // was interrupted. The "exists" function must use a linearizable read and not a cached view,
 // because the deletion cannot be undone.
 func Sweep(ctx context.Context, etcd *clientv3.Client, exists func(ctx context.Context, appID string) (bool, error)) error {
@@ -26,5 +30,37 @@ func Sweep(ctx context.Context, etcd *clientv3.Client, exists func(ctx context.C
 			return err
 		}
 	}
-	return nil
+	return revokeOrphans(ctx, etcd)
+}
+
+// revokeOrphans revokes the leases in the range of no registered app, which could otherwise last for centuries.
+func revokeOrphans(ctx context.Context, etcd *clientv3.Client) error {
+	// An app registers before it gets a lease, so the leases must be listed first.
+	leases, err := etcd.Leases(ctx)
+	if err != nil {
+		return fmt.Errorf("list leases: %w", err)
+	}
+	apps, err := etcd.Get(ctx, numberPrefix, clientv3.WithPrefix())
+	if err != nil {
+		return fmt.Errorf("list registered apps: %w", err)
+	}
+	registered := map[string]bool{}
+	for _, kv := range apps.Kvs {
+		registered[string(kv.Value)] = true
+	}
+	const concurrency = 32
+	var revoking errgroup.Group
+	revoking.SetLimit(concurrency)
+	for _, l := range leases.Leases {
+		if registered[strconv.FormatInt(int64(l.ID)>>leaseBits, 10)] {
+			continue
+		}
+		revoking.Go(func() error {
+			if _, err := etcd.Revoke(ctx, l.ID); err != nil && !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				return fmt.Errorf("revoke lease %x of a removed app: %w", l.ID, err)
+			}
+			return nil
+		})
+	}
+	return revoking.Wait()
 }

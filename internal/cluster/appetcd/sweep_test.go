@@ -34,3 +34,21 @@ func TestSweep(t *testing.T) {
 		t.Errorf("%v keys are left, %v; want 2", res, err)
 	}
 }
+
+func TestSweepRevokesTheLeasesOfRemovedApps(t *testing.T) {
+	ctx, etcd := t.Context(), catalogtest.Start(t)
+	clients := map[string]*clientv3.Client{"gone": open(t, etcd, "gone"), "here": open(t, etcd, "here")}
+	for _, c := range clients {
+		if _, err := c.Grant(ctx, 1e9); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := appetcd.Sweep(ctx, etcd, func(_ context.Context, id string) (bool, error) { return id == "here", nil }); err != nil {
+		t.Fatal(err)
+	}
+	for app, want := range map[string]int{"gone": 0, "here": 1} {
+		if res, err := clients[app].Leases(ctx); err != nil || len(res.Leases) != want {
+			t.Errorf("app %s has the leases %v, want %d: %v", app, res, want, err)
+		}
+	}
+}

@@ -72,9 +72,9 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 		for _, e := range res.Events {
 			app := owner(e.Kv)
 			changed[app] = true
-			a.used[app] -= size(e.PrevKv)
+			a.used[app] -= quotaSize(e.PrevKv)
 			if e.Type == clientv3.EventTypePut {
-				a.used[app] += size(e.Kv)
+				a.used[app] += quotaSize(e.Kv)
 			}
 		}
 		for app := range changed {
@@ -92,6 +92,14 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 func owner(kv *mvccpb.KeyValue) string {
 	app, _, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), dataPrefix), "/")
 	return app
+}
+
+// quotaSize returns what a key counts toward its app's quota.
+func quotaSize(kv *mvccpb.KeyValue) int64 {
+	if kv.GetLease() != 0 {
+		return max(size(kv), leasedKeyCost)
+	}
+	return size(kv)
 }
 
 func size(kv *mvccpb.KeyValue) int64 {
@@ -139,7 +147,7 @@ func (a *usageTracker) count(ctx context.Context) (revision int64, err error) {
 		}
 		var page int64
 		for _, kv := range res.Kvs {
-			a.used[owner(kv)] += size(kv)
+			a.used[owner(kv)] += quotaSize(kv)
 			page += size(kv)
 		}
 		if !res.More {

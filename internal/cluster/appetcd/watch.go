@@ -32,6 +32,9 @@ func (w *watchServer) Watch(stream grpc.BidiStreamingServer[etcdserverpb.WatchRe
 	defer w.budget.watchStreams.Add(-1)
 	count := newWatchCount(&w.budget.watches, func() int64 { return MaxWatches })
 	defer count.close()
+	if !w.essential { // Argon's own watches are of few keys.
+		count.ranges = &w.budget.watched
+	}
 	ctx, cancel := requireLeader(stream.Context())
 	defer cancel()
 	outside, err := w.upstream.Watch(ctx)

@@ -2,6 +2,8 @@ package appetcd
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,74 +15,104 @@ import (
 type watchCount struct {
 	watches *Gauge
 	limit   func() int64
+	// ranges is nil if the watches may overlap without limit.
+	ranges *rangeSet
 
 	mu sync.Mutex
-	// pending has one entry, in order, for each request to create a watch that etcd has not
-	// answered yet. An entry is nil if the watch is allowed, and otherwise says why the watch is
-	// refused.
-	pending []error
-	active  map[int64]bool
-	// charged is the number of this stream's watches that currently count against the watch limit.
-	charged int64
+	// pending has one entry, in order, for each request to create a watch that etcd has not answered yet.
+	pending []countedWatch
+	active  map[int64]countedWatch
 	closed  bool
 }
 
-func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
-	return &watchCount{watches: watches, limit: limit, active: map[int64]bool{}}
+// countedWatch counts against the limits, unless it was refused.
+type countedWatch struct {
+	// chosenID is the ID that the client asked for, or 0.
+	chosenID int64
+	keys     *keyRange
+	refusal  error
 }
 
-// request counts a new watch against the watch limit. If the limit is exceeded, it rewrites r to
+func newWatchCount(watches *Gauge, limit func() int64) *watchCount {
+	return &watchCount{watches: watches, limit: limit, active: map[int64]countedWatch{}}
+}
+
+// request counts a new watch against the limits. If one is exceeded, it rewrites r to
 // watch an empty range, so that etcd refuses the watch. The refusal must come from etcd because
 // create requests must be answered in order.
 func (c *watchCount) request(r *etcdserverpb.WatchCreateRequest, validKey []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var refusal error
-	switch {
-	case len(r.GetKey()) > maxWatchKeyBytes || len(r.GetRangeEnd()) > maxWatchKeyBytes:
-		refusal = errWatchKeyTooLong
-	case c.closed || !c.watches.TryAdd(1, c.limit()):
-		refusal = errTooManyWatches
-	default:
-		c.charged++
-	}
-	if c.pending = append(c.pending, refusal); refusal != nil {
+	w := countedWatch{chosenID: r.GetWatchId()}
+	w.keys, w.refusal = c.charge(r)
+	if c.pending = append(c.pending, w); w.refusal != nil {
 		r.Key, r.RangeEnd = validKey, validKey
 	}
 }
 
-// response stops counting a watch against the watch limit when r reports that the watch has ended.
+func (c *watchCount) charge(r *etcdserverpb.WatchCreateRequest) (*keyRange, error) {
+	if len(r.GetKey()) > maxWatchKeyBytes || len(r.GetRangeEnd()) > maxWatchKeyBytes {
+		return nil, errWatchKeyTooLong
+	}
+	if c.closed || !c.watches.TryAdd(1, c.limit()) {
+		return nil, errTooManyWatches
+	}
+	keys, ok := c.ranges.tryAdd(r)
+	if !ok {
+		c.watches.Add(-1)
+		return nil, errOverlappingWatches
+	}
+	return keys, nil
+}
+
+func (c *watchCount) release(w countedWatch) {
+	if w.refusal == nil {
+		c.watches.Add(-1)
+		c.ranges.remove(w.keys)
+	}
+}
+
+// response stops counting a watch against the limits when r reports that the watch has ended.
 // A watch that failed because its revision was compacted still counts, because etcd keeps that
 // watch in memory until the client cancels it.
 func (c *watchCount) response(r *etcdserverpb.WatchResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ended := r.GetCanceled() && r.GetCompactRevision() == 0 && c.active[r.GetWatchId()]
-	if r.GetCreated() && len(c.pending) > 0 {
-		refusal := c.pending[0]
-		c.pending = c.pending[1:]
-		if refusal != nil {
-			r.CancelReason = status.Convert(refusal).Message()
-			return
+	w, isActive := c.active[r.GetWatchId()]
+	switch {
+	case r.GetCreated() && len(c.pending) > 0:
+		w, c.pending = c.pending[0], c.pending[1:]
+		switch {
+		case w.refusal != nil:
+			r.CancelReason = status.Convert(w.refusal).Message()
+		case r.GetCanceled():
+			c.release(w)
+		default:
+			c.active[r.GetWatchId()] = w
 		}
-		if ended = r.GetCanceled(); !ended {
-			c.active[r.GetWatchId()] = true
-		}
-	} else if ended {
+	case isActive && r.GetCanceled() && r.GetCompactRevision() == 0:
 		delete(c.active, r.GetWatchId())
+		c.release(w)
 	}
-	if ended {
-		c.charged--
-		c.watches.Add(-1)
-	}
+}
+
+// state reports whether a watch exists, and whether a client has asked for a new watch with its ID.
+func (c *watchCount) state(id int64) (isActive, isRequested bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, isActive = c.active[id]
+	return isActive, id != 0 && slices.ContainsFunc(c.pending, func(w countedWatch) bool { return w.chosenID == id })
 }
 
 // close releases all watches of the stream.
 func (c *watchCount) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.watches.Add(-c.charged)
-	c.closed, c.charged = true, 0
+	for _, w := range slices.AppendSeq(c.pending, maps.Values(c.active)) {
+		c.release(w)
+	}
+	c.closed, c.pending = true, nil
+	clear(c.active)
 }
 
 // boundedWatcher cancels a watch if its unread events exceed the container's limit on unread data.

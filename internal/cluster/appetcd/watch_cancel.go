@@ -15,15 +15,28 @@ import (
 // picks at random between that queue and the cancellations, so the queue has long been sent by then.
 const forgetAfter = 1024
 
-// IsLate reports whether r has events of a canceled watch. The caller must drop such a response.
-func (s *ServerStream) IsLate(r *etcdserverpb.WatchResponse) bool {
-	if r.GetCreated() || r.GetWatchId() == clientv3.InvalidWatchID {
-		return false
+// Ordered returns the responses to send when etcd sends r. It drops the events of a canceled watch. If a client reuses
+// that watch's ID, the events of the new watch can overtake its creation, so Ordered delays them. Only the goroutine that
+// sends may call it.
+func (s *ServerStream) Ordered(r *etcdserverpb.WatchResponse) []*etcdserverpb.WatchResponse {
+	id := r.GetWatchId()
+	switch isActive, isRequested := s.count.state(id); {
+	case r.GetCreated():
+		var due []*etcdserverpb.WatchResponse
+		s.early = slices.DeleteFunc(s.early, func(e *etcdserverpb.WatchResponse) bool {
+			_, stillRequested := s.count.state(e.GetWatchId())
+			if e.GetWatchId() == id {
+				due = append(due, e)
+			}
+			return e.GetWatchId() == id || !stillRequested // The request may have been refused.
+		})
+		return slices.Insert(due, 0, r)
+	case isActive, id == clientv3.InvalidWatchID:
+		return []*etcdserverpb.WatchResponse{r}
+	case isRequested:
+		s.early = append(s.early, r)
 	}
-	s.count.mu.Lock()
-	defer s.count.mu.Unlock()
-	// While a creation is pending, the events may belong to a new watch that reuses the ID.
-	return !s.count.active[r.GetWatchId()] && len(s.count.pending) == 0
+	return nil
 }
 
 // Sent must be called after r has been sent, by the goroutine that sends. etcd then reads r to learn which watch to

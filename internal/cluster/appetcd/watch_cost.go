@@ -50,6 +50,7 @@ func (c *WatchCost) Request(history backend.Backend, r *etcdserverpb.WatchCreate
 	c.pending = append(c.pending, r.GetPrevKv())
 	c.mu.Unlock()
 	r.PrevKv = false
+	r.Fragment = false // etcd takes quadratic time to split a response, and MaxResponseBytes limits it anyway.
 	// Remove unknown and duplicate filters, because etcd allocates memory for every filter in the
 	// request.
 	r.Filters = slices.DeleteFunc(r.Filters, func(f etcdserverpb.WatchCreateRequest_FilterType) bool {
