@@ -209,6 +209,8 @@ func (g *gate) admit(f frame) (cost int, err error) {
 		return cost, nil
 	case isAPI && strings.HasPrefix(subject, "DIRECT.GET."):
 		return directGetCost(f.body)
+	case isAPI && strings.HasPrefix(subject, "STREAM.INFO."):
+		return max(cost, maxPayloadBytes), checkInfoRequest(f.body)
 	case isAPI && !strings.HasPrefix(subject, "$KV.") && !strings.HasPrefix(subject, "$OBJ."):
 		return max(cost, maxPayloadBytes), nil // the response may be large
 	case strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$JSC."):
@@ -232,6 +234,19 @@ func directGetCost(body []byte) (int, error) {
 		return maxQueuedBytes, nil
 	}
 	return maxPayloadBytes, nil
+}
+
+// checkInfoRequest refuses to list a stream's deleted messages. JetStream allocates an entry for each missing sequence
+// number, and a mirror can skip any number of them.
+func checkInfoRequest(body []byte) error {
+	var request server.JSApiStreamInfoRequest
+	if err := json.Unmarshal(body, &request); err != nil && len(bytes.TrimSpace(body)) > 0 {
+		return fmt.Errorf("parse the request: %w", err)
+	}
+	if request.DeletedDetails {
+		return errors.New("a message bus does not list the sequence numbers of deleted messages")
+	}
+	return nil
 }
 
 // refuse replies to a message with a JetStream error, if the sender expects a reply.

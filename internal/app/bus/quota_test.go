@@ -51,6 +51,9 @@ func TestDefinitionLimits(t *testing.T) {
 		"many pulls":      {"CONSUMER.CREATE.S", `{"stream_name":"S","config":{"max_waiting":513}}`, "at most 512"},
 		"long transform":  {"STREAM.CREATE.H", `{"name":"H","subject_transform":{"src":"H","dest":"` + strings.Repeat("x", 257) + `"}}`, "at most 256 bytes"},
 		"own subjects":    {"STREAM.CREATE.I", `{"name":"I","no_ack":true,"subjects":["*.ACK.>"]}`, "own subjects"},
+		"deleted details": {"STREAM.INFO.S", `{"Deleted_Details":true}`, "does not list"},
+		"hidden details":  {"STREAM.INFO.S", `{"deleted_details":true}{`, "parse the request"},
+		"stream details":  {"STREAM.INFO.S", `{"subjects_filter":">"}`, accepted},
 		"large batch":     {"DIRECT.GET.S", `{"seq":1,"batch":1000,"max_bytes":1000000000}`, "max_bytes may be at most"},
 		"memory storage":  {"STREAM.CREATE.F", `{"name":"F","storage":"memory"}`, "insufficient memory"},
 	} {
