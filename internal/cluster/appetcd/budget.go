@@ -103,7 +103,13 @@ func (b *budget) acquire(ctx context.Context, small bool) (release func(), err e
 		<-slots
 		return nil, errBacklog
 	}
-	return func() { <-slots }, nil
+	return func() {
+		if ctx.Err() != nil {
+			time.AfterFunc(abandonedCallTime, func() { <-slots })
+			return
+		}
+		<-slots
+	}, nil
 }
 
 // limitedKV is an etcd KV client whose unary calls count against a container's resource limits.
@@ -119,13 +125,8 @@ func limited[Q, A any](
 	if err != nil {
 		return nil, err
 	}
-	res, err := call(ctx, request, options...)
-	if err != nil && ctx.Err() != nil {
-		time.AfterFunc(abandonedCallTime, release)
-	} else {
-		release()
-	}
-	return res, err
+	defer release()
+	return call(ctx, request, options...)
 }
 
 func (l limitedKV) Range(ctx context.Context, r *etcdserverpb.RangeRequest, o ...grpc.CallOption) (*etcdserverpb.RangeResponse, error) {

@@ -63,6 +63,13 @@ func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevo
 	if err != nil {
 		return nil, err
 	}
+	if !l.essential {
+		release, err := l.budget.acquire(ctx, true)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+	}
 	return l.upstream.LeaseRevoke(ctx, &etcdserverpb.LeaseRevokeRequest{ID: id})
 }
 

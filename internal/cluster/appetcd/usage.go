@@ -68,16 +68,8 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 		if err := res.Err(); err != nil {
 			return fmt.Errorf("watch the apps' etcd storage usage: %w", err)
 		}
-		changed := map[string]bool{}
-		for _, e := range res.Events {
-			app := owner(e.Kv)
-			changed[app] = true
-			a.used[app] -= quotaSize(e.PrevKv)
-			if e.Type == clientv3.EventTypePut {
-				a.used[app] += quotaSize(e.Kv)
-			}
-		}
-		for app := range changed {
+		for app, growth := range growthByApp(res.Events) {
+			a.used[app] += growth
 			if err := a.updateMarker(ctx, app); err != nil {
 				return err
 			}
@@ -87,6 +79,25 @@ func EnforceQuota(ctx context.Context, etcd *clientv3.Client, most int64) error 
 		return errors.New("watch the apps' etcd storage usage: watch closed")
 	}
 	return nil
+}
+
+// growthByApp returns by how many bytes the events change the usage of each app.
+func growthByApp(events []*clientv3.Event) map[string]int64 {
+	// Nested transactions can change a key twice in one revision. Both events then have the value from before it.
+	growth, latest := map[string]int64{}, map[string]int64{}
+	for _, e := range events {
+		before, repeated := latest[string(e.Kv.Key)]
+		if !repeated {
+			before = quotaSize(e.PrevKv)
+		}
+		var after int64
+		if e.Type == clientv3.EventTypePut {
+			after = quotaSize(e.Kv)
+		}
+		latest[string(e.Kv.Key)] = after
+		growth[owner(e.Kv)] += after - before
+	}
+	return growth
 }
 
 func owner(kv *mvccpb.KeyValue) string {

@@ -1,11 +1,15 @@
 package appetcd
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // A watch whose revision has been compacted must still count against the watch limit, because etcd
@@ -78,4 +82,31 @@ func TestLeasedKeysFillTheQuota(t *testing.T) {
 	if most := AppQuota / quotaSize(&mvccpb.KeyValue{Lease: 1}); most > MaxDeletedKeys {
 		t.Errorf("the end of a lease can delete %d keys", most)
 	}
+}
+
+func TestKeyThatChangesTwiceInARevisionIsSubtractedOnce(t *testing.T) {
+	old := &mvccpb.KeyValue{Key: []byte(dataPrefix + "a/s/k"), Value: make([]byte, 1000)}
+	empty := &mvccpb.KeyValue{Key: old.Key}
+	events := []*clientv3.Event{{Type: clientv3.EventTypePut, Kv: empty, PrevKv: old}, {Type: clientv3.EventTypeDelete, Kv: empty, PrevKv: old}}
+	if got := growthByApp(events)["a"]; got != -quotaSize(old) {
+		t.Errorf("the usage changes by %d, want %d", got, -quotaSize(old))
+	}
+}
+
+func TestAbandonedCallKeepsItsSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget()
+		ctx, cancel := context.WithCancel(t.Context())
+		release, err := b.acquire(ctx, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cancel()
+		release()
+		held := len(b.large)
+		time.Sleep(2 * abandonedCallTime)
+		if held != 1 || len(b.large) != 0 {
+			t.Errorf("%d slots are taken at first, and %d later", held, len(b.large))
+		}
+	})
 }
