@@ -295,6 +295,26 @@ func TestCanceledWatchesLeaveNoEvents(t *testing.T) {
 	}
 }
 
+func TestVoterLimitsTheKeysOfALease(t *testing.T) {
+	t.Parallel()
+	ctx, c := t.Context(), newTestCluster(t).first().appClient("p")
+	lease, err := c.Grant(ctx, 3600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range appetcd.MaxResponseBytes >> 20 {
+		if res, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys()); err != nil || len(res.Keys) != i {
+			t.Fatalf("list %d keys: %v", i, err)
+		}
+		if _, err := c.Put(ctx, fmt.Sprint(i, strings.Repeat("k", 1<<20)), "", clientv3.WithLease(lease.ID)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys()); !errors.Is(err, appetcd.ErrResponseTooLarge) {
+		t.Errorf("list more keys than a response may have: %v", err)
+	}
+}
+
 func TestLargeRequestsAreSpacedInTheRaftLog(t *testing.T) {
 	t.Parallel()
 	voter := newTestCluster(t).first()

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/argon-cluster/argon/internal/cluster/appetcd"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -31,6 +32,8 @@ type appGuard struct {
 	// budgets maps a server's ID to its *appetcd.ServerBudget.
 	budgets sync.Map
 	leases  appetcd.LeaseCount
+	// listingLease has an element while the keys of a lease are being listed.
+	listingLease chan struct{}
 }
 
 // unlimitedContainers is the container count that is assumed for a server that is not confined. A
@@ -41,7 +44,7 @@ const unlimitedContainers = 1 << 30
 // ProtectApps replaces the access checks in config with those for the etcd cluster that stores app
 // data.
 func (c *Policy) ProtectApps(config *etcd.Config) {
-	guard := &appGuard{confinement: c}
+	guard := &appGuard{confinement: c, listingLease: make(chan struct{}, 1)}
 	config.Interceptors, config.Started = guard.options(config.ServerID), &guard.etcd
 }
 
@@ -80,9 +83,28 @@ func (g *appGuard) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	if err := padLog(ctx, server, req); err != nil {
 		return nil, err
 	}
+	if r, ok := req.(*etcdserverpb.LeaseTimeToLiveRequest); ok && r.GetKeys() {
+		return g.listLease(ctx, r, handler)
+	}
 	res, err := handler(ctx, req)
 	if leases, ok := res.(*etcdserverpb.LeaseLeasesResponse); ok && scope != nil && err == nil {
 		scope.FilterLeases(leases)
+	}
+	return res, err
+}
+
+// listLease lists the keys of a lease. Their size cannot be measured beforehand, so only one such call runs at a time.
+func (g *appGuard) listLease(ctx context.Context, r *etcdserverpb.LeaseTimeToLiveRequest, handler grpc.UnaryHandler) (any, error) {
+	select {
+	case g.listingLease <- struct{}{}:
+		defer func() { <-g.listingLease }()
+	case <-ctx.Done():
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+	// A member that is not the leader forwards the call, and the leader's work cannot be canceled.
+	res, err := handler(context.WithoutCancel(ctx), r)
+	if m, ok := res.(proto.Message); ok && proto.Size(m) > appetcd.MaxResponseBytes {
+		return nil, appetcd.ErrResponseTooLarge
 	}
 	return res, err
 }
@@ -231,6 +253,9 @@ type measuredStream struct {
 func (s measuredStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
+	}
+	if r, ok := m.(*etcdserverpb.RangeRequest); ok {
+		r.Revision = max(0, r.GetRevision()) // Below 0, each chunk would read the newest revision, and not the measured one.
 	}
 	server, err := s.guard.server()
 	if err != nil {

@@ -33,3 +33,16 @@ func TestGuardedWatchReportsLossOfLeader(t *testing.T) {
 		t.Errorf("got %v, want ErrGRPCNoLeader", err)
 	}
 }
+
+// receivedStream is a stream whose messages have been decoded already.
+type receivedStream struct{ grpc.ServerStream }
+
+func (receivedStream) RecvMsg(any) error { return nil }
+
+func TestStreamedRangeReadsOneRevision(t *testing.T) {
+	r := &etcdserverpb.RangeRequest{Revision: -1}
+	_ = measuredStream{receivedStream{}, &appGuard{}}.RecvMsg(r) // It fails later, because there is no etcd.
+	if r.GetRevision() != 0 {
+		t.Errorf("etcd would not pin revision %d", r.GetRevision())
+	}
+}
