@@ -151,11 +151,7 @@ func TestVoterLimitsRequestCost(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	voter := newTestCluster(t).first()
-	// Create the app's record, because the keys of an app without one would be garbage-collected.
-	if err := voter.member.Store().Apps.Create(ctx, &catalogv1.App{Meta: &argonv1.Meta{Id: "p", Name: "p"}}); err != nil {
-		t.Fatal(err)
-	}
-	c := voter.appClient("p")
+	c := voter.lastingAppClient("p")
 	var each, rewrites []clientv3.Op
 	for i := range 6 {
 		key := fmt.Sprint("big/", i)
@@ -295,9 +291,18 @@ func TestCanceledWatchesLeaveNoEvents(t *testing.T) {
 	}
 }
 
+// lastingAppClient also creates the app's record, because the keys and leases of an app without one are garbage-collected.
+func (s *testServer) lastingAppClient(appID string) *clientv3.Client {
+	s.w.t.Helper()
+	if err := s.member.Store().Apps.Create(s.w.t.Context(), &catalogv1.App{Meta: &argonv1.Meta{Id: appID, Name: appID}}); err != nil {
+		s.w.t.Fatal(err)
+	}
+	return s.appClient(appID)
+}
+
 func TestVoterLimitsTheKeysOfALease(t *testing.T) {
 	t.Parallel()
-	ctx, c := t.Context(), newTestCluster(t).first().appClient("p")
+	ctx, c := t.Context(), newTestCluster(t).first().lastingAppClient("p")
 	lease, err := c.Grant(ctx, 3600)
 	if err != nil {
 		t.Fatal(err)
