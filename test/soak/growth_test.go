@@ -100,8 +100,8 @@ func (w *soakEnv) saveProfiles(round uint64) (replicaFiles int) {
 	return replicaFiles
 }
 
-// countReplicaFiles counts the open files that a daemon needs for its replicas. It omits those that a leak would add: a
-// file that was deleted, and a file that is open more than once.
+// countReplicaFiles counts the open files that a daemon needs for its replicas. It skips deleted files, and counts each
+// file once, so that a leak still shows.
 func countReplicaFiles(openFiles string) int {
 	needed := map[string]bool{}
 	for file := range strings.Lines(openFiles) {

@@ -72,9 +72,18 @@ func (a *claimTable) remove(t taskClaim) {
 	}
 }
 
-// isFull reports whether the instance may claim no further task.
+// isFull reports whether the instance may claim no further task. It forgets the claims that have ended with their session.
 func (a *claimTable) isFull() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if len(a.all) < MaxClaims {
+		return false
+	}
+	for key, l := range a.all {
+		if l.session.expired() {
+			l.timer.Stop()
+			delete(a.all, key)
+		}
+	}
 	return len(a.all) >= MaxClaims
 }

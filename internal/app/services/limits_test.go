@@ -242,8 +242,13 @@ func testBacklog(t *testing.T, s *socket) {
 
 // Each failed request for a lock leaves a deletion that is retried, and that fails while there are unread responses.
 func testCleanupLimit(t *testing.T, s *socket) {
-	const requests = 100
+	const requests = 2 * services.MaxDrops
+	lease, err := s.etcd().Grant(t.Context(), 600)
+	must(t, err)
 	testBacklog(t, s)
+	if _, err := s.etcd().Revoke(t.Context(), lease.ID); err != nil {
+		t.Errorf("revoke a lease while there are unread responses: %v", err)
+	}
 	for range requests {
 		s.send("POST /lock/a HTTP/1.1\r\nHost: a\r\n\r\n")
 	}
@@ -254,7 +259,7 @@ func testCleanupLimit(t *testing.T, s *socket) {
 		retrying = bytes.Count(stacks, []byte(").drop.func1("))
 		return retrying+bytes.Count(stacks, []byte(").drop(")) >= requests
 	})
-	if retrying >= requests {
+	if retrying > services.MaxDrops {
 		t.Errorf("%d deletions are retried at once", retrying)
 	}
 }

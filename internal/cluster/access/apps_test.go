@@ -41,7 +41,7 @@ func (receivedStream) RecvMsg(any) error { return nil }
 
 func TestStreamedRangeReadsOneRevision(t *testing.T) {
 	r := &etcdserverpb.RangeRequest{Revision: -1}
-	_ = measuredStream{receivedStream{}, &appGuard{}}.RecvMsg(r) // It fails later, because there is no etcd.
+	_ = measuredStream{receivedStream{}, &appGuard{}}.RecvMsg(r) // The guard lacks an etcd server, so the call fails afterwards.
 	if r.GetRevision() != 0 {
 		t.Errorf("etcd would not pin revision %d", r.GetRevision())
 	}

@@ -88,8 +88,17 @@ func newBudget() *budget {
 	return &budget{small: make(chan struct{}, smallCalls), large: make(chan struct{}, largeCalls)}
 }
 
-// acquire waits until the container may make another call to etcd.
+// acquire is like awaitSlot, but fails while the container has too many unread responses.
 func (b *budget) acquire(ctx context.Context, small bool) (release func(), err error) {
+	if release, err = b.awaitSlot(ctx, small); err == nil && b.backlog.Load() > MaxBacklogBytes {
+		release()
+		return nil, errBacklog
+	}
+	return release, err
+}
+
+// awaitSlot waits until the container may make another call to etcd.
+func (b *budget) awaitSlot(ctx context.Context, small bool) (release func(), err error) {
 	slots := b.large
 	if small {
 		slots = b.small
@@ -98,10 +107,6 @@ func (b *budget) acquire(ctx context.Context, small bool) (release func(), err e
 	case slots <- struct{}{}:
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
-	}
-	if b.backlog.Load() > MaxBacklogBytes {
-		<-slots
-		return nil, errBacklog
 	}
 	return func() {
 		if ctx.Err() != nil {

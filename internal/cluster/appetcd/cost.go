@@ -124,25 +124,19 @@ func walk(request any, visit func(any)) {
 // request never exceeds the size limit.
 func (f *footprint) small() bool {
 	isRange := func(r *etcdserverpb.RangeRequest) bool { return len(r.GetRangeEnd()) > 0 }
-	return len(f.reads) <= 2 && len(f.scans) <= 2 && !slices.ContainsFunc(slices.Concat(f.reads, f.scans, f.walks), isRange)
+	return len(f.reads) <= 2 && len(f.scans) <= 2 && len(f.walks) == 0 &&
+		!slices.ContainsFunc(f.reads, isRange) && !slices.ContainsFunc(f.scans, isRange)
 }
 
-// repeatsReads reports whether any key is included in more than maxReadsPerKey of the ranges. It checks
-// only the start key of each range, because the greatest overlap always occurs at one of those keys.
-func repeatsReads(all []*etcdserverpb.RangeRequest) bool {
-	for _, start := range all {
-		count := 0
-		for _, r := range all {
-			order := bytes.Compare(start.GetKey(), r.GetKey())
-			if order == 0 || order > 0 && bytes.Compare(start.GetKey(), r.GetRangeEnd()) < 0 {
-				count++
-			}
-		}
-		if count > maxReadsPerKey {
-			return true
+// repeatsReads reports whether any key is included in more than maxReadsPerKey of the reads.
+func repeatsReads(reads []*etcdserverpb.RangeRequest) bool {
+	ranges := make([]keyRange, len(reads))
+	for i, r := range reads {
+		if ranges[i] = (keyRange{r.GetKey(), r.GetRangeEnd()}); bytes.Compare(r.GetRangeEnd(), r.GetKey()) <= 0 {
+			ranges[i].end = append(slices.Clip(r.GetKey()), 0) // a single key
 		}
 	}
-	return false
+	return greatestOverlap(ranges) > maxReadsPerKey
 }
 
 // CheckCost rejects a request that would load too much app data into the memory of an etcd member.
@@ -178,7 +172,7 @@ func CheckCost(ctx context.Context, store mvcc.ReadView, request any) error {
 func checkDeletions(ctx context.Context, store mvcc.ReadView, deletions []*etcdserverpb.RangeRequest) error {
 	remaining := MaxDeletedKeys
 	for _, r := range deletions {
-		if _, partition, _ := bytes.Cut(bytes.TrimPrefix(r.GetKey(), []byte(dataPrefix)), []byte("/")); len(partition) == 0 {
+		if _, rest := splitKey(r.GetKey()); rest == "" {
 			continue
 		}
 		keys, err := store.Range(ctx, r.GetKey(), r.GetRangeEnd(), mvcc.RangeOptions{CountOnly: true})

@@ -64,7 +64,7 @@ func (l *leaseServer) LeaseRevoke(ctx context.Context, r *etcdserverpb.LeaseRevo
 		return nil, err
 	}
 	if !l.essential {
-		release, err := l.budget.acquire(ctx, true)
+		release, err := l.budget.awaitSlot(ctx, true)
 		if err != nil {
 			return nil, err
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -44,15 +43,19 @@ func revokeOrphans(ctx context.Context, etcd *clientv3.Client) error {
 	if err != nil {
 		return fmt.Errorf("list registered apps: %w", err)
 	}
-	registered := map[string]bool{}
+	registered := map[int64]bool{}
 	for _, kv := range apps.Kvs {
-		registered[string(kv.Value)] = true
+		number, err := parseNumber(kv.Value)
+		if err != nil {
+			return err
+		}
+		registered[number] = true
 	}
 	const concurrency = 32
 	var revoking errgroup.Group
 	revoking.SetLimit(concurrency)
 	for _, l := range leases.Leases {
-		if registered[strconv.FormatInt(int64(l.ID)>>leaseBits, 10)] {
+		if registered[int64(l.ID)>>leaseBits] {
 			continue
 		}
 		revoking.Go(func() error {

@@ -101,8 +101,14 @@ func growthByApp(events []*clientv3.Event) map[string]int64 {
 }
 
 func owner(kv *mvccpb.KeyValue) string {
-	app, _, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), dataPrefix), "/")
+	app, _ := splitKey(kv.Key)
 	return app
+}
+
+// splitKey returns the ID of the app that has a key, and the rest of the key.
+func splitKey(key []byte) (appID, rest string) {
+	appID, rest, _ = strings.Cut(strings.TrimPrefix(string(key), dataPrefix), "/")
+	return appID, rest
 }
 
 // quotaSize returns what a key counts toward its app's quota.

@@ -41,7 +41,13 @@ func (s *rangeSet) tryAdd(r *etcdserverpb.WatchCreateRequest) (added *keyRange, 
 	added = &keyRange{r.GetKey(), r.GetRangeEnd()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if greatestOverlap(s.ranges, added) >= MaxOverlappingWatches {
+	var touching []keyRange
+	for _, other := range s.ranges {
+		if bytes.Compare(other.start, added.end) < 0 && bytes.Compare(added.start, other.end) < 0 {
+			touching = append(touching, *other)
+		}
+	}
+	if greatestOverlap(touching) >= MaxOverlappingWatches {
 		return nil, false
 	}
 	s.ranges = append(s.ranges, added)
@@ -57,11 +63,11 @@ func (s *rangeSet) remove(r *keyRange) {
 	s.ranges = slices.DeleteFunc(s.ranges, func(other *keyRange) bool { return other == r })
 }
 
-// greatestOverlap returns the largest number of ranges that contain the same key of within.
-func greatestOverlap(ranges []*keyRange, within *keyRange) (most int) {
+// greatestOverlap returns the largest number of ranges that contain the same key.
+func greatestOverlap(ranges []keyRange) (most int) {
 	var starts, ends [][]byte
 	for _, r := range ranges {
-		if bytes.Compare(r.start, within.end) < 0 && bytes.Compare(within.start, r.end) < 0 && bytes.Compare(r.start, r.end) < 0 {
+		if bytes.Compare(r.start, r.end) < 0 {
 			starts, ends = append(starts, r.start), append(ends, r.end)
 		}
 	}
