@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -16,8 +17,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/klauspost/compress/zstd"
 )
@@ -42,7 +45,7 @@ func convert(t testing.TB, raw []byte, options ...string) []byte {
 }
 
 // pack compresses b with the named program.
-func pack(t *testing.T, tool string, b []byte, args ...string) []byte {
+func pack(t testing.TB, tool string, b []byte, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command(tool, append(args, "-c")...)
 	cmd.Stdin = bytes.NewReader(b)
@@ -401,8 +404,8 @@ func TestMalformedImages(t *testing.T) {
 		"gzip with trailing data":                 {append(pack(t, "gzip", disk), "more"...), "gzip"},
 		"gzip, empty":                             {pack(t, "gzip", nil), "empty"},
 		"gzip bomb":                               {bomb, "no space"},
-		"xz, huge window":                         {hugeWindowXZ(t, disk, 0), "window of 4095 MiB"},
-		"xz, huge window in a later block":        {hugeWindowXZ(t, disk, 2), "window of 4095 MiB"},
+		"xz, huge window":                         {hugeWindowXZ(t, disk, 0), "window of more than 128 MiB"},
+		"xz, huge window in a later block":        {hugeWindowXZ(t, disk, 2), "window of more than 128 MiB"},
 		"zstd, huge window":                       {[]byte("\x28\xb5\x2f\xfd\x00\xff00000000"), "zstd"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -456,12 +459,18 @@ func hugeWindowXZ(t *testing.T, b []byte, block int) []byte {
 		}
 		at += i + 3
 	}
-	return patch(out, at-1, 40)
+	huge := patch(out, at-1, 40)
+	for start := at - 5; ; start-- { // The header starts with its size, and ends with its checksum.
+		end := start + 4*int(out[start])
+		if end > at && crc32.ChecksumIEEE(out[start:end]) == binary.LittleEndian.Uint32(out[end:]) {
+			binary.LittleEndian.PutUint32(huge[end:], crc32.ChecksumIEEE(huge[start:end]))
+			return huge
+		}
+	}
 }
 
-// The xz scanner parses every block of an xz file, regardless of the options that the compressor
-// used.
-func TestXZScanner(t *testing.T) {
+// Every block and stream of an xz file is read, regardless of the options that the compressor used.
+func TestXZStreams(t *testing.T) {
 	disk := rawDisk(4 * mib)
 	for _, args := range [][]string{
 		{"-0"},
@@ -473,15 +482,26 @@ func TestXZScanner(t *testing.T) {
 	} {
 		packed := pack(t, "xz", disk, args...)
 		for name, data := range map[string][]byte{"one": packed, "two": append(bytes.Clone(packed), packed...), "padded": append(append(bytes.Clone(packed), make([]byte, 8)...), packed...)} {
-			w := newXZScanner(oddReader{bytes.NewReader(data)})
-			out, err := io.ReadAll(w)
-			if err != nil || !bytes.Equal(out, data) {
-				t.Errorf("%v, %s: %v", args, name, err)
+			want := disk
+			if name != "one" {
+				want = slices.Concat(disk, disk)
 			}
-			if fmt.Sprintf("%p", w.then) != fmt.Sprintf("%p", w.afterStream) || w.skip > 0 {
-				t.Errorf("%v, %s: scanner did not reach the end of the stream", args, name)
-			}
+			expectXZ(t, fmt.Sprint(args, name), oddReader{bytes.NewReader(data)}, want)
 		}
+	}
+	small := pack(t, "xz", []byte("x"))
+	expectXZ(t, "EOF with the last stream", iotest.DataErrReader(bytes.NewReader(slices.Concat(small, small))), []byte("xx"))
+}
+
+func expectXZ(t *testing.T, what string, packed io.Reader, want []byte) {
+	t.Helper()
+	r, _, err := openXZ(nil, packed)
+	var got []byte
+	if err == nil {
+		got, err = io.ReadAll(r)
+	}
+	if err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%s: read %d of %d bytes: %v", what, len(got), len(want), err)
 	}
 }
 
@@ -541,6 +561,7 @@ func FuzzFormats(f *testing.F) {
 	f.Add(append(make([]byte, 0x40), "\x7f\x10\xda\xbe"...))
 	f.Add(tarOf(f, entry{"a.ovf", ovf("d.vmdk")}, entry{"d.vmdk", []byte("KDMV")}))
 	f.Add(ovf("d.vmdk"))
+	f.Add(pack(f, "xz", ovf("d.vmdk"), "--check=none", "--lzma2=dict=4KiB"))
 	f.Add([]byte("\xfd7zXZ\x00\x00\x04\xe6\xd6\xb4\x46\x02\x00\x21\x01\x16\x00\x00\x00????\x01\x00\x00?\x00\x00\x00\x00????????\x00\x01\x05\x01"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, size := bytes.NewReader(b), int64(len(b))
@@ -559,7 +580,9 @@ func FuzzFormats(f *testing.F) {
 		}
 		_, _ = holdsOneFile(r, size)
 		_, _ = parseOVF(b, map[string]section{"d.vmdk": {0, size}}, r)
-		_, _ = io.Copy(io.Discard, newXZScanner(oddReader{r}))
+		if z, _, err := openXZ(nil, oddReader{r}); err == nil {
+			_, _ = io.CopyN(io.Discard, z, mib)
+		}
 		_ = checkDescriptorText(string(b))
 	})
 }

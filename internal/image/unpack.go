@@ -8,7 +8,7 @@ import (
 	"io"
 
 	"github.com/klauspost/compress/zstd"
-	"github.com/ulikunitz/xz"
+	"github.com/mikelolasagasti/xz"
 )
 
 // maxWindow limits the decompression window, in bytes. It matches the default of the compressors'
@@ -72,6 +72,9 @@ func (u *decompressor) classifyError(err error) error {
 	if u.source.err != nil {
 		return u.source.err
 	}
+	if errors.Is(err, xz.ErrMemlimit) {
+		return notImagef("the xz file requires a window of more than %d MiB", maxWindow>>20)
+	}
 	var ours *notImageError
 	if errors.As(err, &ours) {
 		return err
@@ -96,12 +99,20 @@ func openZstd(_ []byte, r io.Reader) (io.Reader, func(), error) {
 	return z, z.Close, nil
 }
 
-// openXZ checks each block's window size before the library sees it, because the library allocates
-// whatever size the block declares.
 func openXZ(_ []byte, r io.Reader) (io.Reader, func(), error) {
-	w := newXZScanner(r)
-	z, err := xz.NewReader(w)
-	return &checkedXZReader{z, w}, func() {}, errors.Join(err, w.err)
+	z, err := xz.NewReader(lateEOF{r}, maxWindow)
+	return z, func() {}, err
+}
+
+// lateEOF never returns io.EOF together with data. The xz library would ignore any further stream in that data.
+type lateEOF struct{ io.Reader }
+
+func (r lateEOF) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if n > 0 && errors.Is(err, io.EOF) {
+		return n, nil
+	}
+	return n, err
 }
 
 // source wraps an import's input before any decompression. It counts the bytes read and records the

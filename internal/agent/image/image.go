@@ -157,7 +157,7 @@ func (p *Pass) planImage(id string, toRun, now bool) {
 	case fetchToRun:
 		j.Cancelable, j.Run = true, func(ctx context.Context) error { return rc.fetchToRun(ctx, image, from) }
 	case unpack:
-		j.Cancelable, j.Costly, j.Run = true, true, func(ctx context.Context) error { return rc.unpack(ctx, id) }
+		j.Cancelable, j.Costly, j.Run = true, true, func(ctx context.Context) error { return rc.unpack(ctx, id, image.GetMeta().GetProject()) }
 	case confirm:
 		j.Run = func(ctx context.Context) error { return rc.setReady(ctx, id, true) }
 	case recheck:

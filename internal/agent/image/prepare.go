@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
@@ -15,6 +16,10 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
+
+// A project can have maxUnpacks unpack jobs on a server, each of which may need a decompression window of 128 MiB. A job
+// stops counting after maxUnpackTurn.
+const maxUnpacks, maxUnpackTurn = 8, 24 * time.Hour
 
 // This file prepares images for workloads, and reports on that as their failover target (docs/decisions/0128).
 
@@ -47,7 +52,12 @@ func (p *Pass) Preparation(imageID string) (waitReason string, err error) {
 // unpackError distinguishes a failure to unpack an image from the failures of the image's other jobs.
 type unpackError struct{ error }
 
-func (rc *Reconciler) unpack(ctx context.Context, id string) error {
+func (rc *Reconciler) unpack(ctx context.Context, id, project string) error {
+	endTurn, err := rc.unpacking.Await(ctx, project, maxUnpackTurn)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
 	report, end := rc.trackProgress(id)
 	defer end()
 	if err := rc.storage.Unpack(ctx, id, report); err != nil {

@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
+	"github.com/argon-cluster/argon/internal/host/pace"
 )
 
 // Storage stores this server's copies of images.
@@ -39,6 +40,8 @@ type Storage interface {
 type Reconciler struct {
 	reconcile.Env
 	storage Storage
+	// unpacking paces the unpack jobs of each project.
+	unpacking pace.Callers
 
 	mu sync.Mutex
 	// images holds the IDs of the images that are completely stored on this server.
@@ -59,6 +62,7 @@ func New(env reconcile.Env, storage Storage) *Reconciler {
 	return &Reconciler{
 		Env: env, storage: storage, images: map[string]bool{}, idle: idleTrees{}, recorded: map[string]bool{},
 		nextRepair: map[string]time.Time{}, unpacked: map[string]bool{}, progress: map[string]int64{},
+		unpacking: pace.Callers{Limit: maxUnpacks},
 	}
 }
 

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -85,4 +87,26 @@ func TestOneProjectCannotTakeAllAdvanceJobs(t *testing.T) {
 	if got := []string{<-started, <-started}; len(started) > 0 || !slices.Contains(got, "a1") || !slices.Contains(got, "b1") {
 		t.Errorf("the jobs %v and %d more have started, want a1 and b1", got, len(started))
 	}
+}
+
+func (s slowStorage) Unpack(context.Context, string, func(int64)) error { return <-s.result }
+
+func TestUnpacksOfAProjectAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		storage := slowStorage{result: make(chan error)}
+		rc := New(reconcile.Env{Now: time.Now}, storage)
+		ctx, cancel := context.WithCancel(t.Context())
+		for i := range 2 * maxUnpacks {
+			go func() { _ = rc.unpack(ctx, strconv.Itoa(i), "busy") }()
+		}
+		go func() { _ = rc.unpack(ctx, "other", "quiet") }()
+		synctest.Wait()
+		cancel() // This ends only the jobs that are still waiting.
+		synctest.Wait()
+		close(storage.result)
+		synctest.Wait()
+		if n := len(rc.unpacked); n != maxUnpacks+1 {
+			t.Errorf("%d jobs ran at once, want %d", n, maxUnpacks+1)
+		}
+	})
 }

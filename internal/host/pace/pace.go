@@ -5,6 +5,7 @@
 package pace
 
 import (
+	"cmp"
 	"context"
 	"runtime"
 	"sync"
@@ -61,6 +62,9 @@ func (t *Turns) AllTaken() bool { return len(t.taken) == cap(t.taken) }
 // Callers holds the turns of any number of callers. It remembers a caller only while that caller has a turn or waits
 // for one. The zero value is ready to use, and is safe for concurrent use.
 type Callers struct {
+	// Limit replaces Concurrency, unless it is 0. It must not change after the first call.
+	Limit int
+
 	mu     sync.Mutex
 	active map[string]*caller
 }
@@ -87,7 +91,7 @@ func (c *Callers) count(name string, length time.Duration, n int) *Turns {
 		c.active = map[string]*caller{}
 	}
 	if c.active[name] == nil {
-		c.active[name] = &caller{Turns: NewTurns(length)}
+		c.active[name] = &caller{Turns: &Turns{taken: make(chan struct{}, cmp.Or(c.Limit, Concurrency)), length: length}}
 	}
 	entry := c.active[name]
 	if entry.requests += n; entry.requests == 0 {

@@ -93,7 +93,7 @@ const (
 )
 
 func (u *unpacker) layer(l v1.Layer, want v1.Hash) error {
-	r, err := openLayer(l)
+	r, err := openLayer(u.ctx, l, u.unread)
 	if err != nil {
 		return fmt.Errorf("damaged image: %w", err)
 	}

@@ -47,7 +47,9 @@ const (
 
 // openLayer returns a layer's tar stream. Like Docker, it detects the compression from the content.
 // It decodes zstd itself in order to limit the size of the decoder's window (maxZstdWindow).
-func openLayer(l v1.Layer) (io.ReadCloser, error) {
+//
+// A decoder can consume any amount of input without producing output, so its input is limited to maxBytes, and ends with ctx.
+func openLayer(ctx context.Context, l v1.Layer, maxBytes int64) (io.ReadCloser, error) {
 	blob, err := l.Compressed()
 	if err != nil {
 		return nil, err
@@ -60,7 +62,7 @@ func openLayer(l v1.Layer) (io.ReadCloser, error) {
 		}
 		input.Reset(blob)
 	}
-	content, err := decompress(input)
+	content, err := decompress(bufio.NewReader(limitedReader{ctx, input, &maxBytes}))
 	if err != nil {
 		return nil, errors.Join(err, blob.Close())
 	}

@@ -15,11 +15,15 @@ import (
 	"github.com/argon-cluster/argon/internal/app/container/rootfs"
 )
 
+const emptyXZ = "\xfd\x37\x7a\x58\x5a\x00\x00\x04\xe6\xd6\xb4\x46\x00\x00\x00\x00" +
+	"\x1c\xdf\x44\x21\x1f\xb6\xf3\x7d\x01\x00\x00\x00\x00\x04\x59\x5a"
+
 func TestUnpackStopsBombs(t *testing.T) {
 	const limit = 100 << 10
 	for name, layer := range map[string][]byte{
 		"implied directories": tarOf(t, entry{strings.Repeat("d/", 100) + "f", ""}),
 		"repeated root":       tarOf(t, slices.Repeat([]entry{{"./", ""}}, 1000)...),
+		"xz without output":   append([]byte(emptyXZ), make([]byte, 2*limit)...), // The zeros are stream padding.
 		"data after the end":  append(tarOf(t, entry{"f", ""}), make([]byte, 2*limit)...),
 	} {
 		if _, err := unpack(t, imageOf(t, layer), limit); !errors.Is(err, rootfs.ErrTooLarge) {
