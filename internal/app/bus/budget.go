@@ -118,7 +118,7 @@ func (q quota) checkStored(usage *server.AccountDetail) error {
 	var entries uint64
 	for _, s := range usage.Streams {
 		entries += uint64(s.State.NumSubjects)
-		if s.Config.AllowMsgTTL || s.Config.AllowMsgSchedules { // each message may have a timer
+		if s.Config.AllowMsgTTL { // each message may have a timer
 			entries += s.State.Msgs
 		}
 	}

@@ -203,6 +203,8 @@ func (g *gate) admit(f frame) (cost int, err error) {
 	cost = max(len(f.raw), minMessageCost)
 	subject, isAPI := strings.CutPrefix(f.subject, "$JS."+g.bus.Name+".API.")
 	switch {
+	case bytes.Contains(f.header, []byte(server.MsgTraceDest)): // All accounts share the queue for trace events.
+		return 0, errors.New("a message bus does not trace messages")
 	case isAPI && len(f.reply) > maxSubjectBytes:
 		return 0, fmt.Errorf("the reply subject has %d bytes, and the limit is %d", len(f.reply), maxSubjectBytes)
 	case isAPI && strings.HasPrefix(subject, "CONSUMER.MSG.NEXT."):

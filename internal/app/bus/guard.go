@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -40,7 +41,8 @@ const (
 // request passes through that account. This includes the requests of stream mirrors and sources.
 func divertDefinitions(system *jwt.AccountClaims) {
 	for _, api := range []string{
-		"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>",
+		"STREAM.CREATE.>", "STREAM.UPDATE.>", "STREAM.RESTORE.>", "STREAM.SNAPSHOT.>",
+		"CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>",
 	} {
 		system.AddMapping(jwt.Subject(apiPrefix+api), jwt.WeightedMapping{Subject: jwt.Subject(uncheckedPrefix + api)})
 	}
@@ -65,6 +67,9 @@ type guard struct {
 	quota quota
 	conn  net.Conn
 	input *bufio.Reader
+	// secret starts the IDs of the guard's subscriptions. The nats-server copies some text from apps into its output
+	// unchecked, so an app could otherwise forge a message, with the header that names the account.
+	secret string
 	// inFlight holds the forwarded requests, keyed by response subject.
 	inFlight map[string]forwarded
 	lastID   uint64
@@ -93,8 +98,9 @@ func (g *guard) run(ctx context.Context, ready func()) error {
 	if _, err := g.input.ReadString('\n'); err != nil { // Skip the INFO line with which a NATS server greets each client.
 		return err
 	}
-	const hello = `CONNECT {"verbose":false,"pedantic":false,"headers":true}` + "\r\nSUB " + uncheckedPrefix +
-		"> 1\r\nSUB " + responsePrefix + "> 2\r\nPING\r\n"
+	g.secret = rand.Text()
+	hello := fmt.Sprintf(`CONNECT {"verbose":false,"pedantic":false,"headers":true}`+"\r\nSUB %s> %s1\r\nSUB %s> %[2]s2\r\nPING\r\n",
+		uncheckedPrefix, g.secret, responsePrefix)
 	for _, err = io.WriteString(conn, hello); err == nil; {
 		err = g.next(ready)
 	}
@@ -115,8 +121,12 @@ func (g *guard) next(ready func()) error {
 	case "-ERR":
 		err = errors.New(args)
 	case "MSG", "HMSG":
+		fields := strings.Split(args, " ")
+		if len(fields) < 2 || !strings.HasPrefix(fields[1], g.secret) {
+			return fmt.Errorf("forged message %.200q", line)
+		}
 		var m message
-		if m, err = readMessage(g.input, strings.Split(args, " "), verb == "HMSG"); err == nil {
+		if m, err = readMessage(g.input, fields, verb == "HMSG"); err == nil {
 			err = g.handle(m)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -74,6 +76,8 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 		return checkConsumer(tokens[2], tokens[3:], body)
 	case tokens[1] == "RESTORE": // a snapshot contains definitions that cannot be checked here
 		return definition{}, errors.New("a message bus does not restore stream snapshots; create the stream and publish its messages")
+	case tokens[1] == "SNAPSHOT": // each takes megabytes of memory
+		return definition{}, errors.New("a message bus does not take stream snapshots; back up the bus instead")
 	}
 	var config server.StreamConfig
 	if err := json.Unmarshal(body, &config); err != nil {
@@ -82,13 +86,17 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 	if len(config.Sources) > maxSources {
 		return definition{}, fmt.Errorf("a stream may have at most %d sources", maxSources)
 	}
-	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config))
+	config.Description = ""
+	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config), checkNames(reflect.ValueOf(config)))
 }
 
 // checkStream rejects stream settings that would let a stream bypass the limits on messages.
 func checkStream(config server.StreamConfig) error {
 	if n := config.ConsumerLimits.MaxAckPending; n < 0 || n > maxAckPending { // the stream's consumers inherit this limit
 		return errAckPending
+	}
+	if config.AllowAtomicPublish || config.AllowBatchPublish || config.AllowMsgSchedules {
+		return errors.New("a message bus supports neither batch publishing nor message schedules")
 	}
 	for _, subject := range config.Subjects {
 		if config.NoAck && server.SubjectsCollide(subject, "$JS.>") || strings.HasPrefix(subject, "$JS.") ||
@@ -101,9 +109,13 @@ func checkStream(config server.StreamConfig) error {
 		transforms = append(transforms, *config.SubjectTransform)
 	}
 	for _, source := range append(config.Sources, config.Mirror) {
-		if source != nil {
-			transforms = append(transforms, source.SubjectTransforms...)
+		if source == nil {
+			continue
 		}
+		if err := checkSource(source); err != nil {
+			return err
+		}
+		transforms = append(transforms, source.SubjectTransforms...)
 	}
 	if config.RePublish != nil {
 		transforms = append(transforms, server.SubjectTransformConfig{Destination: config.RePublish.Destination})
@@ -112,6 +124,48 @@ func checkStream(config server.StreamConfig) error {
 		return fmt.Errorf("the destination of a subject transform may have at most %d bytes", maxSubjectBytes)
 	}
 	return nil
+}
+
+// busAPI matches the API prefix of a bus.
+var busAPI = regexp.MustCompile(`^\$JS\.[\w-]+\.API$`)
+
+// checkSource limits the requests that a stream makes to its source. The nats-server builds their subject from these fields.
+func checkSource(source *server.StreamSource) error {
+	if strings.ContainsAny(source.Name, ".*>") {
+		return fmt.Errorf("invalid stream name %q", source.Name)
+	}
+	if e := source.External; e != nil && !busAPI.MatchString(e.ApiPrefix) {
+		return fmt.Errorf("invalid external API %q (want $JS.BUS.API)", e.ApiPrefix)
+	}
+	return nil
+}
+
+// transformFunction matches the spaces that a token of a subject transform may contain, as in {{ partition(3, 1) }}.
+var transformFunction = regexp.MustCompile(`^\{\{ *\w+ *\([\w ,-]*\) *\}\}$`)
+
+// checkNames rejects whitespace and control characters in all strings of a definition. Most are names or subjects, and the
+// nats-server writes some of them into its protocol unchecked. The caller must clear the description.
+func checkNames(v reflect.Value) (err error) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		return checkNames(v.Elem())
+	case reflect.Struct:
+		for i := range v.NumField() {
+			err = cmp.Or(err, checkNames(v.Field(i)))
+		}
+	case reflect.Slice:
+		for i := range v.Len() {
+			err = cmp.Or(err, checkNames(v.Index(i)))
+		}
+	case reflect.String:
+		for token := range strings.SplitSeq(v.String(), ".") {
+			if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' }) && !transformFunction.MatchString(token) {
+				return fmt.Errorf("invalid name or subject %.100q: it has whitespace or a control character", v.String())
+			}
+		}
+	default: // The only maps hold metadata.
+	}
+	return err
 }
 
 // checkConsumer checks a consumer's definition. rest is the request's subject after the stream name.
@@ -132,7 +186,9 @@ func checkConsumer(stream string, rest []string, body []byte) (definition, error
 	if len(rest) > 0 && rest[0] == cmp.Or(config.Durable, config.Name) && !config.Direct && !config.Sourcing {
 		d.consumer = rest[0]
 	}
-	return d, checkTokens(append(config.FilterSubjects, config.FilterSubject, config.DeliverSubject))
+	request.Config.Description = ""
+	subjects := append(config.FilterSubjects, config.FilterSubject, config.DeliverSubject)
+	return d, cmp.Or(checkTokens(subjects), checkNames(reflect.ValueOf(request)))
 }
 
 func checkTokens(subjects []string) error {

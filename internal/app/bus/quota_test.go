@@ -54,11 +54,27 @@ func TestDefinitionLimits(t *testing.T) {
 		"deleted details": {"STREAM.INFO.S", `{"Deleted_Details":true}`, "does not list"},
 		"hidden details":  {"STREAM.INFO.S", `{"deleted_details":true}{`, "parse the request"},
 		"stream details":  {"STREAM.INFO.S", `{"subjects_filter":">"}`, accepted},
-		"large batch":     {"DIRECT.GET.S", `{"seq":1,"batch":1000,"max_bytes":1000000000}`, "max_bytes may be at most"},
-		"memory storage":  {"STREAM.CREATE.F", `{"name":"F","storage":"memory"}`, "insufficient memory"},
+		"forged mirror":   {"STREAM.CREATE.J", `{"name":"J","mirror":{"name":"S\r\nPING","external":{"api":"$JS.other.API"}}}`, "control character"},
+		"forged group":    {"CONSUMER.CREATE.S", `{"stream_name":"S","config":{"deliver_subject":"d","deliver_group":"a b"}}`, "whitespace"},
+		"wildcard source": {"STREAM.CREATE.K", `{"name":"K","sources":[{"name":"S.x","external":{"api":"$JS.other.API"}}]}`, "invalid stream name"},
+		"other API":       {"STREAM.CREATE.L", `{"name":"L","mirror":{"name":"S","external":{"api":"$JS.API.CONSUMER.CREATE"}}}`, "invalid external API"},
+		"free text": {"STREAM.UPDATE.S", `{"name":"S","subjects":["s.>"],"allow_direct":true,"description":"a\nb","metadata":{"a b":"c d"},` +
+			`"republish":{"src":"s.*","dest":"t.{{ partition(3, 1) }}.{{wildcard(1)}}"}}`, accepted},
+		"atomic batches": {"STREAM.CREATE.N", `{"name":"N","allow_atomic":true}`, "neither batch"},
+		"schedules":      {"STREAM.CREATE.O", `{"name":"O","allow_msg_schedules":true}`, "neither batch"},
+		"snapshot":       {"STREAM.SNAPSHOT.S", `{"deliver_subject":"d"}`, "does not take"},
+		"large batch":    {"DIRECT.GET.S", `{"seq":1,"batch":1000,"max_bytes":1000000000}`, "max_bytes may be at most"},
+		"memory storage": {"STREAM.CREATE.F", `{"name":"F","storage":"memory"}`, "insufficient memory"},
 	} {
 		t.Run(name, func(t *testing.T) { expect(t, p, tc.api, tc.body, tc.want) })
 	}
+
+	t.Run("tracing", func(t *testing.T) {
+		response, err := p.RequestMsg(&nats.Msg{Subject: "s.x", Header: nats.Header{"Nats-Trace-Dest": {"t"}}}, time.Minute)
+		if err != nil || !strings.Contains(string(response.Data), "does not trace") {
+			t.Errorf("got %v, %v", response, err)
+		}
+	})
 
 	t.Run("mirror", func(t *testing.T) { // the bus itself creates a consumer, through the same checks
 		js := jetStream(t, q)
