@@ -21,7 +21,7 @@ var appSharesScript string
 
 // shareHostModules lists the kernel modules of an emulated server that serves or mounts shares.
 var shareHostModules = []string{
-	"crc32c_generic", "xfs", "nfsv4", "veth", "bridge", "vxlan", "tun", "dummy", "sch_tbf",
+	"crc32c_generic", "xfs", "nfsv4", "veth", "bridge", "vxlan", "tun", "dummy", "sch_tbf", "sch_ingress", "cls_bpf",
 	"nft_ct", "nft_chain_nat", "nft_nat", "nft_masq", "nft_limit", "nft_connlimit", "nft_hash", "nft_fib_inet",
 	"nft_reject_inet", "nft_reject_bridge", "nft_meta_bridge", "nf_conntrack_bridge", "nf_conntrack_netlink",
 }
