@@ -25,11 +25,16 @@ func readFrame(r *bufio.Reader) (frame, error) {
 	if err != nil {
 		return frame{}, err
 	}
-	verb, rest, _ := strings.Cut(strings.TrimRight(line, "\r\n"), " ")
+	// The nats-server accepts other separators too, but how it reads them depends on where its buffer ends.
+	text, ended := strings.CutSuffix(line, "\r\n")
+	if !ended || strings.ContainsAny(text, "\t\r") {
+		return frame{}, fmt.Errorf("%w %.100q", errForged, line)
+	}
+	verb, rest, _ := strings.Cut(text, " ")
 	if verb != "LMSG" && verb != "HMSG" {
 		return frame{verb: verb, raw: []byte(line)}, nil
 	}
-	args := strings.FieldsFunc(rest, func(c rune) bool { return c == ' ' || c == '\t' || c == '\r' })
+	args := strings.FieldsFunc(rest, func(c rune) bool { return c == ' ' })
 	if n := len(args); verb == "LMSG" && n > 0 {
 		args = append(args[:n-1], "0", args[n-1])
 	}

@@ -79,8 +79,11 @@ func (b *bus) serveGates(ctx context.Context) {
 		gates.Go(func() {
 			defer local.Close()
 			g := &gate{bus: b, local: local, ponged: make(chan struct{}, 1)}
-			if err := g.run(ctx); errors.Is(err, errBacklogFull) {
+			switch err := g.run(ctx); {
+			case errors.Is(err, errBacklogFull):
 				b.Log.Warn("an app requested messages faster than it received them; resetting its link", "account", g.account.name)
+			case errors.Is(err, errForged):
+				b.Log.Warn("an app manipulated the NATS protocol; resetting its link", "account", g.account.name, "err", err)
 			}
 		})
 	}
@@ -134,9 +137,13 @@ func (g *gate) handshake(fromRemote, fromLocal *bufio.Reader) error {
 }
 
 func (g *gate) copyOutput(output *bufio.Reader) error {
+	filter := newOutputFilter(g.bus.quota)
 	for frames, size := 0, 0; ; {
 		f, err := readFrame(output)
 		if err != nil {
+			return err
+		}
+		if err := filter.check(f); err != nil {
 			return err
 		}
 		if frames, size = frames+1, size+len(f.raw); size >= outputCheckBytes {

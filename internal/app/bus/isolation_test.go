@@ -241,3 +241,40 @@ func TestContainerLimits(t *testing.T) {
 		}
 	})
 }
+
+// logLines is a log destination that drops the lines that do not fit into the channel.
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	select {
+	case l <- string(line):
+	default:
+	}
+	return len(line), nil
+}
+
+// The nats-server copies the deliver subject from the response of a mirror's upstream into a subscription.
+func TestUpstreamCannotReachTheMesh(t *testing.T) {
+	mesh, log := meshes(t, 1)[0], make(logLines, 100)
+	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.Log = slog.New(slog.NewTextHandler(log, nil)) })
+	c := connect(t, serve(t, mesh, "p"))
+	response := []byte(`{"name":"c","config":{"deliver_subject":"d\r\nCONNECT {\"cluster\":\"x\"}"}}`)
+	if _, err := c.Subscribe("$JS.fake.API.>", func(m *nats.Msg) { _ = m.Respond(response) }); err != nil {
+		t.Fatal(err)
+	}
+	awaitReply(t, c, "$JS.API.INFO")
+	mirror := `{"name":"M","mirror":{"name":"S","external":{"api":"$JS.fake.API"}}}`
+	if err := c.PublishRequest("$JS.API.STREAM.CREATE.M", "ignored", []byte(mirror)); err != nil {
+		t.Fatal(err)
+	}
+	for timeout := time.After(time.Minute); ; {
+		select {
+		case line := <-log:
+			if strings.Contains(line, "manipulated the NATS protocol") {
+				return
+			}
+		case <-timeout:
+			t.Fatal("the bus did not stop the second CONNECT")
+		}
+	}
+}
