@@ -18,7 +18,7 @@ func TestGuardRejectsForgedMessages(t *testing.T) {
 	}
 }
 
-// A new setting is available to hostile apps at once. Check what it costs and where its strings go, then update the counts.
+// A new setting is available to hostile apps at once. Check the setting's cost and the use of its strings, then update the counts.
 func TestAllSettingsOfJetStreamAreKnown(t *testing.T) {
 	for settings, known := range map[reflect.Type]int{
 		reflect.TypeFor[server.StreamConfig](): 38, reflect.TypeFor[server.StreamSource](): 8, reflect.TypeFor[server.ConsumerConfig](): 35,

@@ -9,7 +9,7 @@ import (
 )
 
 func TestOutputFilter(t *testing.T) {
-	deep := strings.Repeat("a.", maxDefinitionTokens) // The limit below has room for one such subject.
+	deep := strings.Repeat("a.", maxDefinitionTokens) // The limit allows one such subject, but not two.
 	for name, tc := range map[string]struct {
 		output string
 		want   error
