@@ -143,8 +143,12 @@ func (g *gate) copyOutput(output *bufio.Reader) error {
 		if err != nil {
 			return err
 		}
-		if err := filter.check(f); err != nil {
+		pass, err := filter.check(f)
+		if err != nil {
 			return err
+		}
+		if !pass {
+			continue
 		}
 		if frames, size = frames+1, size+len(f.raw); size >= outputCheckBytes {
 			// JetStream consumers keep queuing deliveries when the leaf node connection is slow.

@@ -148,6 +148,29 @@ func TestCannotSwitchAccount(t *testing.T) {
 	}
 }
 
+// The nats-server accepts control characters in subjects, and would copy them to the routes that all accounts share.
+func TestClientOperationsAreChecked(t *testing.T) {
+	mesh := meshes(t, 1)[0]
+	large := strings.Repeat("\r\n"+strings.Repeat("?", 2998), 100)
+	for name, tc := range map[string]struct{ input, want string }{
+		"ordinary":            {"PUB a r 3\r\n\r\n?\r\n", "MSG a 1 r 3\r\n\r\n?\r\n"},
+		"relaxed syntax":      {"pub\ta  1 \n?\r\nunsub 1\n", "MSG a 1 1\r\n?\r\n"},
+		"large with a header": {"HPUB a 2 300000\r\n" + large + "\r\n", "HMSG a 1 2 300000\r\n" + large},
+		"CR as the reply":     {"PUB a \r 0\r\n\r\n", "-ERR"},
+		"CR in the reply":     {"HPUB a b\rc 0 0\r\n\r\n", "-ERR"},
+		"LF in the subject":   {"PUB \na 0\r\n\r\n", "-ERR"},
+		"second CONNECT":      {"CONNECT {}\r\n", "-ERR"},
+		"endless line":        {"PUB " + strings.Repeat("a", 1<<16), "-ERR"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			output, open := dialRaw(t, serve(t, mesh, name)).exchange(`CONNECT {"verbose":false,"headers":true}` + "\r\nSUB a 1\r\n" + tc.input)
+			if !strings.Contains(output, tc.want) || open != (tc.want != "-ERR") {
+				t.Errorf("open = %t, output %.1000q", open, output)
+			}
+		})
+	}
+}
+
 func TestTunnel(t *testing.T) {
 	voter, a := meshes(t, 1)[0], assigned("p")
 	local := connect(t, serve(t, voter, "p"))

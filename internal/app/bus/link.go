@@ -1,6 +1,7 @@
 package bus
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -76,7 +77,10 @@ func (m *Mesh) relayLink(ctx context.Context, bus, leaf net.Conn) error {
 		io.Reader
 		io.WriteCloser
 	}{input, leaf}
-	return relay(ctx, bus, upstream, m.asLeaf)
+	return relay(ctx, bus, upstream, m.asLeaf, func(to io.Writer, from *bufio.Reader) error {
+		_, err := from.WriteTo(to) // The bus has filtered its output (see outputFilter).
+		return err
+	})
 }
 
 // ServeAccounts streams the account list to a bus until ctx is done, and closes the listener. The

@@ -193,7 +193,7 @@ func (m *Mesh) connect(ctx context.Context, conn net.Conn, account string, u *us
 		io.Reader
 		io.WriteCloser
 	}{io.MultiReader(bytes.NewReader(greeting), output), pipe}
-	return relay(ctx, meteredConn{conn, u, s}, upstream, m.asClient(key))
+	return relay(ctx, meteredConn{conn, u, s}, upstream, m.asClient(key), copyClient)
 }
 
 // start returns the nats-server and the address of its leaf node port. It starts the nats-server

@@ -1,11 +1,15 @@
 package bus
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 )
+
+// maxLineBytes limits a line on a link. It keeps the line that the mesh derives from it below the 64 KiB at which a route closes.
+const maxLineBytes = 2 * maxDefinitionBytes
 
 // errForged reports output that a bus would not send unless an app had manipulated it.
 var errForged = errors.New("forged operation")
@@ -27,25 +31,28 @@ func newOutputFilter(q quota) *outputFilter {
 	return &outputFilter{subscriptions: map[string]bool{}, limit: 2 * maxDefinitionTokens * (q.streams + q.consumers)}
 }
 
-// check returns errForged if f must not reach the mesh.
-func (o *outputFilter) check(f frame) error {
-	switch f.verb {
-	case "LMSG", "HMSG", "PING", "PONG":
-		return nil
-	case "LS+", "LS-":
-		return o.count(f)
+// check reports whether to pass f to the mesh. It returns errForged if the connection must end.
+func (o *outputFilter) check(f frame) (pass bool, err error) {
+	if bytes.IndexByte(f.raw, '\n') <= maxLineBytes {
+		switch f.verb {
+		case "LMSG", "HMSG", "PING", "PONG":
+			return true, nil
+		case "LS+", "LS-":
+			return o.count(f)
+		}
 	}
-	return fmt.Errorf("%w %.100q", errForged, f.raw)
+	return false, fmt.Errorf("%w %.100q", errForged, f.raw)
 }
 
 // count records an operation of the form "LS+ SUBJECT [QUEUE WEIGHT]" or "LS- SUBJECT [QUEUE]".
-func (o *outputFilter) count(f frame) error {
+func (o *outputFilter) count(f frame) (pass bool, err error) {
 	key := strings.TrimSuffix(strings.TrimPrefix(string(f.raw), f.verb+" "), "\r\n")
 	args := strings.Split(key, " ")
 	if slices.Contains(args, "") { // The mesh would compute another key.
-		return fmt.Errorf("%w %.100q", errForged, f.raw)
+		return false, fmt.Errorf("%w %.100q", errForged, f.raw)
 	}
-	if f.verb == "LS+" && len(args) == 3 {
+	hasWeight := f.verb == "LS+" && len(args) == 3
+	if hasWeight {
 		key = args[0] + " " + args[1]
 	}
 	cost := 1 + strings.Count(key, ".") + len(key)/(maxDefinitionBytes/maxDefinitionTokens)
@@ -56,9 +63,11 @@ func (o *outputFilter) count(f frame) error {
 	case f.verb == "LS-" && subscribed:
 		delete(o.subscriptions, key)
 		o.tokens -= cost
+	default: // The mesh counts each repetition, so the other servers would keep the subscription forever.
+		return hasWeight, nil
 	}
 	if o.tokens > o.limit {
-		return fmt.Errorf("%w: the subscriptions have more than %d tokens", errForged, o.limit)
+		return false, fmt.Errorf("%w: the subscriptions have more than %d tokens", errForged, o.limit)
 	}
-	return nil
+	return true, nil
 }

@@ -22,7 +22,8 @@ func TestOutputFilter(t *testing.T) {
 		"carriage return":    {"LMSG a 1\r0\r\n\r\n", errForged},
 		"tab":                {"LS+ a\tq\t1\r\n", errForged},
 		"many tokens":        {"LS+ " + deep + "x\r\nLS+ " + deep + "y\r\n", errForged},
-		"long subject":       {"LS+ " + strings.Repeat("a", 2*maxDefinitionBytes) + "\r\n", errForged},
+		"long subject":       {"LS+ " + deep + "x\r\nLS+ " + strings.Repeat("a", maxDefinitionBytes) + "\r\n", errForged},
+		"long line":          {"LMSG " + strings.Repeat("a", maxLineBytes) + " 0\r\n\r\n", errForged},
 		"new weight":         {"LS+ " + deep + "x q 1\r\nLS+ " + deep + "x q 2\r\n", io.EOF},
 		"unsubscribed":       {"LS+ " + deep + "x q 1\r\nLS- " + deep + "x q\r\nLS+ " + deep + "y\r\n", io.EOF},
 		"other subscription": {"LS+ " + deep + "x q 1\r\nLS- " + deep + "x q 1\r\nLS+ " + deep + "y\r\n", errForged},
@@ -34,12 +35,24 @@ func TestOutputFilter(t *testing.T) {
 			for err == nil {
 				var f frame
 				if f, err = readFrame(output); err == nil {
-					err = filter.check(f)
+					_, err = filter.check(f)
 				}
 			}
 			if !errors.Is(err, tc.want) {
 				t.Errorf("got %v, want %v", err, tc.want)
 			}
 		})
+	}
+}
+
+func TestOutputFilterDropsRepeatedSubscriptions(t *testing.T) {
+	filter := newOutputFilter(quota{streams: 1})
+	for i, step := range []struct {
+		line string
+		pass bool
+	}{{"LS+ a", true}, {"LS+ a", false}, {"LS- a", true}, {"LS+ a", true}, {"LS+ a q 1", true}, {"LS+ a q 2", true}} {
+		if pass, err := filter.check(frame{verb: step.line[:3], raw: []byte(step.line + "\r\n")}); pass != step.pass || err != nil {
+			t.Errorf("step %d, %s: got %t, %v", i, step.line, pass, err)
+		}
 	}
 }

@@ -87,7 +87,7 @@ func checkDefinition(subject string, body []byte) (definition, error) {
 		return definition{}, fmt.Errorf("a stream may have at most %d sources", maxSources)
 	}
 	config.Description = ""
-	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config), checkNames(reflect.ValueOf(config)))
+	return definition{stream: tokens[2]}, cmp.Or(checkTokens(config.Subjects), checkStream(config), checkNames("", reflect.ValueOf(config)))
 }
 
 // checkStream rejects stream settings that would let a stream bypass the limits on messages.
@@ -140,26 +140,27 @@ func checkSource(source *server.StreamSource) error {
 	return nil
 }
 
-// transformFunction matches the spaces that a token of a subject transform may contain, as in {{ partition(3, 1) }}.
+// transformFunction matches a token in the destination of a subject transform that may contain spaces, as in {{ partition(3, 1) }}.
 var transformFunction = regexp.MustCompile(`^\{\{ *\w+ *\([\w ,-]*\) *\}\}$`)
 
 // checkNames rejects whitespace and control characters in all strings of a definition. Most are names or subjects, and the
 // nats-server writes some of them into its protocol unchecked. The caller must clear the description.
-func checkNames(v reflect.Value) (err error) {
+func checkNames(field string, v reflect.Value) (err error) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		return checkNames(v.Elem())
+		return checkNames(field, v.Elem())
 	case reflect.Struct:
 		for i := range v.NumField() {
-			err = cmp.Or(err, checkNames(v.Field(i)))
+			err = cmp.Or(err, checkNames(v.Type().Field(i).Name, v.Field(i)))
 		}
 	case reflect.Slice:
 		for i := range v.Len() {
-			err = cmp.Or(err, checkNames(v.Index(i)))
+			err = cmp.Or(err, checkNames(field, v.Index(i)))
 		}
 	case reflect.String:
 		for token := range strings.SplitSeq(v.String(), ".") {
-			if strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' }) && !transformFunction.MatchString(token) {
+			isFunction := field == "Destination" && transformFunction.MatchString(token)
+			if !isFunction && strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' }) {
 				return fmt.Errorf("invalid name or subject %.100q: it has whitespace or a control character", v.String())
 			}
 		}
@@ -188,7 +189,7 @@ func checkConsumer(stream string, rest []string, body []byte) (definition, error
 	}
 	request.Config.Description = ""
 	subjects := append(config.FilterSubjects, config.FilterSubject, config.DeliverSubject)
-	return d, cmp.Or(checkTokens(subjects), checkNames(reflect.ValueOf(request)))
+	return d, cmp.Or(checkTokens(subjects), checkNames("", reflect.ValueOf(request)))
 }
 
 func checkTokens(subjects []string) error {

@@ -38,8 +38,10 @@ func splice(ctx context.Context, client, upstream io.ReadWriteCloser, send func(
 	return nil
 }
 
-// relay connects a client to the nats-server. authenticate adds credentials to the first CONNECT.
-func relay(ctx context.Context, client, nats io.ReadWriteCloser, authenticate func(connectOptions)) error {
+// relay connects a client to the nats-server. authenticate adds credentials to the first CONNECT, and copyRest copies what follows.
+func relay(
+	ctx context.Context, client, nats io.ReadWriteCloser, authenticate func(connectOptions), copyRest func(io.Writer, *bufio.Reader) error,
+) error {
 	return splice(ctx, client, nats, func() error {
 		input := bufio.NewReaderSize(client, relayBuffer)
 		line, err := input.ReadSlice('\n')
@@ -52,8 +54,7 @@ func relay(ctx context.Context, client, nats io.ReadWriteCloser, authenticate fu
 		if _, err := nats.Write(line); err != nil {
 			return err
 		}
-		_, err = input.WriteTo(nats)
-		return err
+		return copyRest(nats, input)
 	})
 }
 
