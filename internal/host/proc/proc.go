@@ -33,7 +33,7 @@ type Process struct {
 	Args []string `json:"args"`
 	// Dir is the working directory.
 	Dir string `json:"dir"`
-	// LogPath is the file to which stdout and stderr are appended.
+	// LogPath is the file to which stdout and stderr are appended. It is emptied when it exceeds 1 MiB.
 	LogPath string `json:"log_path"`
 	// User is the UID to run as, and Groups are the supplementary groups. If User is 0, the process
 	// inherits its parent's credentials.

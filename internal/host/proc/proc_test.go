@@ -136,3 +136,20 @@ func TestOtherUsersGetNoSecretVariables(t *testing.T) {
 		t.Errorf("got the environment %q, %v", got, err)
 	}
 }
+
+// The process writes too much, waits until its log has been emptied, and then shows that it can still write.
+func TestLogIsLimited(t *testing.T) {
+	s, dir := newProcesses(t, always), t.TempDir()
+	script := fmt.Sprintf("head -c %d /dev/zero; for i in $(seq 600); do [ -s log ] || break; sleep 0.1; done; printf end", maxLogBytes+1)
+	start, err := s.Reserve("a")
+	if err == nil {
+		_, err = start(Process{ID: "a", Path: "sh", Args: []string{"-c", script}, Dir: dir, LogPath: filepath.Join(dir, "log")})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	<-s.Done("a")
+	if log, err := os.ReadFile(filepath.Join(dir, "log")); string(log) != "end" {
+		t.Errorf("the log has %d bytes: %v", len(log), err)
+	}
+}

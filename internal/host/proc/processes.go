@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 )
+
+// The log of a process is compared with maxLogBytes every logCheckInterval.
+const maxLogBytes, logCheckInterval = 1 << 20, 2 * time.Second
 
 // Options configures Processes.
 type Options struct {
@@ -99,16 +103,22 @@ func (s *Processes) allowed() error {
 
 // start runs a process under its reserved ID.
 func (s *Processes) start(p Process, one *process) (pid int, err error) {
-	cmd, err := s.spawn(p, one)
+	var cmd *exec.Cmd
+	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err == nil {
+		cmd, err = s.spawn(p, one, log)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
 		delete(s.byID, p.ID)
 		close(one.exited)
+		_ = log.Close() // A nil file only returns an error.
 		return 0, fmt.Errorf("start %s: %w", p.ID, err)
 	}
 	one.pid = cmd.Process.Pid
 	s.wg.Go(func() { s.wait(p.ID, one, cmd) })
+	s.wg.Go(func() { s.limitLog(log, one.exited) })
 	err = s.allowed()
 	if one.killRequested {
 		err = fmt.Errorf("%s was killed while starting", p.ID)
@@ -120,13 +130,28 @@ func (s *Processes) start(p Process, one *process) (pid int, err error) {
 	return one.pid, nil
 }
 
-// spawn starts a process in its own cgroup.
-func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
-	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("open log file: %w", err)
-	}
+// limitLog empties a process's log whenever it exceeds maxLogBytes, and closes it when the process has exited. A guest can make
+// its hypervisor print errors at will, and no quota counts them.
+func (s *Processes) limitLog(log *os.File, exited <-chan struct{}) {
 	defer log.Close()
+	for ticks := time.Tick(logCheckInterval); ; {
+		select {
+		case <-exited:
+			return
+		case <-ticks:
+		}
+		info, err := log.Stat()
+		if err == nil && info.Size() > maxLogBytes {
+			err = log.Truncate(0)
+		}
+		if err != nil {
+			s.opts.Log.Error("failed to limit the log of a process", "err", err)
+		}
+	}
+}
+
+// spawn starts a process in its own cgroup.
+func (s *Processes) spawn(p Process, one *process, log *os.File) (_ *exec.Cmd, err error) {
 	cmd := exec.Command(p.Path, p.Args...)
 	cmd.Dir, cmd.Env = p.Dir, s.opts.Env
 	cmd.Stdout, cmd.Stderr = log, log
