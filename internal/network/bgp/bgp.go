@@ -10,11 +10,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"time"
 
 	"github.com/osrg/gobgp/v4/api"
 	"github.com/osrg/gobgp/v4/pkg/apiutil"
 	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
 	"github.com/osrg/gobgp/v4/pkg/server"
+	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -22,6 +24,10 @@ import (
 // timers holds the BGP timers, in seconds. If a server is silent for the hold time, the router
 // withdraws that server's routes. The hold time is the minimum that RFC 4271, section 4.2, allows.
 var timers = api.TimersConfig{HoldTime: 3, KeepaliveInterval: 1, ConnectRetry: 2}
+
+// maxReceivedRoutes limits a router's routes in each address family. This server uses none of them, but GoBGP keeps about 900 bytes
+// for each. A session that exceeds the limit closes, and is tried again every resumeInterval.
+const maxReceivedRoutes, resumeInterval = 10_000, time.Minute
 
 // Speaker maintains a session with each configured router. It is not safe for concurrent use.
 type Speaker struct {
@@ -37,6 +43,7 @@ type Speaker struct {
 type session struct {
 	*server.BgpServer
 	announced Routes
+	resuming  *rate.Sometimes
 }
 
 // Routes maps each announced address to its next hop, which is an address of this server.
@@ -53,7 +60,7 @@ func New(address string, log *slog.Logger) *Speaker {
 }
 
 // Update announces exactly the given routes to each router, and closes the sessions with all other
-// routers.
+// routers. Call it periodically, because it also resumes sessions.
 func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 	for r, old := range s.sessions {
 		if _, stays := routes[r]; !stays {
@@ -70,6 +77,7 @@ func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 		if err == nil {
 			s.sessions[r] = one
 			err = one.announce(list)
+			one.resuming.Do(func() { s.resume(one, r) })
 		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("announce BGP routes to router %s: %w", r.IP, err))
@@ -80,7 +88,8 @@ func (s *Speaker) Update(routes map[layout.Router]Routes) error {
 
 // startSession starts a session, which keeps reconnecting until the router responds.
 func (s *Speaker) startSession(r layout.Router) (*session, error) {
-	b := server.NewBgpServer(server.LoggerOption(s.log.With("router", r.IP), nil))
+	log := slog.New(limitedHandler{s.log.With("router", r.IP).Handler(), rate.NewLimiter(1, logBurst)})
+	b := server.NewBgpServer(server.LoggerOption(log, nil))
 	go b.Serve() // Stop waits for Serve to return
 	ctx := context.Background()
 	err := b.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: r.LocalAS, RouterId: s.id.String(), ListenPort: -1}})
@@ -91,7 +100,22 @@ func (s *Speaker) startSession(r layout.Router) (*session, error) {
 		b.Stop()
 		return nil, err
 	}
-	return &session{BgpServer: b, announced: Routes{}}, nil
+	return &session{BgpServer: b, announced: Routes{}, resuming: &rate.Sometimes{Interval: resumeInterval}}, nil
+}
+
+// resume enables a session again if GoBGP has disabled it for too many routes.
+func (s *Speaker) resume(one *session, r layout.Router) {
+	ctx, disabled := context.Background(), false
+	err := one.ListPeer(ctx, &api.ListPeerRequest{}, func(p *api.Peer) {
+		disabled = p.GetState().GetAdminState() == api.PeerState_ADMIN_STATE_PFX_CT
+	})
+	if err == nil && disabled {
+		s.log.Warn("a BGP router advertised too many routes; configure it to advertise none", "router", r.IP, "limit", maxReceivedRoutes)
+		err = one.EnablePeer(ctx, &api.EnablePeerRequest{Address: r.IP.String()})
+	}
+	if err != nil {
+		s.log.Warn("failed to resume a BGP session", "router", r.IP, "err", err)
+	}
 }
 
 // peer converts a router to a GoBGP peer.
@@ -102,7 +126,10 @@ func (s *Speaker) peer(r layout.Router) *api.Peer {
 	}
 	for _, kind := range []api.Family_Afi{api.Family_AFI_IP, api.Family_AFI_IP6} {
 		family := &api.Family{Afi: kind, Safi: api.Family_SAFI_UNICAST}
-		p.AfiSafis = append(p.AfiSafis, &api.AfiSafi{Config: &api.AfiSafiConfig{Family: family, Enabled: true}})
+		p.AfiSafis = append(p.AfiSafis, &api.AfiSafi{
+			Config:       &api.AfiSafiConfig{Family: family, Enabled: true},
+			PrefixLimits: &api.PrefixLimit{Family: family, MaxPrefixes: maxReceivedRoutes},
+		})
 	}
 	if r.Hops > 0 {
 		p.EbgpMultihop = &api.EbgpMultihop{Enabled: true, MultihopTtl: uint32(r.Hops)}

@@ -14,6 +14,7 @@ import (
 	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
 	"github.com/osrg/gobgp/v4/pkg/server"
 	"go.uber.org/goleak"
+	"golang.org/x/time/rate"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
@@ -68,6 +69,48 @@ func TestRoutesOverIPv6(t *testing.T) {
 	}
 	r.wait("IPv4", "192.0.2.50", "192.0.2.2")
 	r.wait("IPv6", "2001:db8::50", "2001:db8::2")
+}
+
+// The session with a router that advertises too many routes closes, and resumes when the router has stopped.
+func TestReceivedRoutesAreLimited(t *testing.T) {
+	defer goleak.VerifyNone(t)
+	r := newRouter(t, "127.0.0.1")
+	defer r.Stop()
+	s := r.speaker("127.0.0.2")
+	defer s.Update(nil)
+	const site, nextHop = "192.0.2.50", "192.0.2.2"
+	if err := s.Update(r.routes(site, nextHop)); err != nil {
+		t.Fatal(err)
+	}
+	r.wait("at first", site, nextHop)
+	var table []*apiutil.Path
+	for ip := netip.MustParseAddr("198.18.0.1"); len(table) <= maxReceivedRoutes; ip = ip.Next() {
+		table = append(table, route(ip, netip.MustParseAddr("192.0.2.1")))
+	}
+	if _, err := r.AddPath(apiutil.AddPathRequest{Paths: table}); err != nil {
+		t.Fatal(err)
+	}
+	r.wait("with too many routes", site, "")
+	if err := r.DeletePath(apiutil.DeletePathRequest{Paths: table}); err != nil {
+		t.Fatal(err)
+	}
+	for _, one := range s.sessions {
+		one.resuming.Every = 1
+	}
+	if err := s.Update(r.routes(site, nextHop)); err != nil {
+		t.Fatal(err)
+	}
+	r.wait("after the router has stopped", site, nextHop)
+}
+
+func TestLogIsLimited(t *testing.T) {
+	var output strings.Builder
+	log := slog.New(limitedHandler{slog.NewTextHandler(&output, nil), rate.NewLimiter(0, 1)})
+	log.Warn("first")
+	log.With("a", 1).WithGroup("b").Warn("second")
+	if strings.Count(output.String(), "\n") != 1 {
+		t.Errorf("logged %q", output.String())
+	}
 }
 
 // password is shared by the router and the servers.
