@@ -79,7 +79,7 @@ func copyOperation(output *bufio.Writer, input *bufio.Reader) error {
 // payload's own line ending.
 func payloadSize(line []byte) (int, error) {
 	const separators = " \t"
-	if bytes.ContainsFunc(line, func(r rune) bool { return r < ' ' && r != '\t' }) {
+	if bytes.ContainsFunc(line, func(r rune) bool { return r != ' ' && r != '\t' && isUnsafe(r) }) {
 		return 0, errInvalidOperation
 	}
 	line = bytes.TrimRight(line, separators)

@@ -6,7 +6,12 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"unicode"
 )
+
+// isUnsafe reports whether r must not occur in a subject or a name. The nats-server separates those at different characters in
+// different places. It even panics if a subscription's subject consists of a Unicode space.
+func isUnsafe(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
 
 // frame is one operation of the NATS leaf node protocol.
 type frame struct {
@@ -27,7 +32,7 @@ func readFrame(r *bufio.Reader) (frame, error) {
 	}
 	// The nats-server accepts other separators too, but how it reads them depends on where its buffer ends.
 	text, ended := strings.CutSuffix(line, "\r\n")
-	if !ended || strings.ContainsAny(text, "\t\r") {
+	if !ended || strings.ContainsFunc(text, func(r rune) bool { return r != ' ' && isUnsafe(r) }) {
 		return frame{}, fmt.Errorf("%w %.100q", errForged, line)
 	}
 	verb, rest, _ := strings.Cut(text, " ")

@@ -159,6 +159,8 @@ func TestClientOperationsAreChecked(t *testing.T) {
 		"CR as the reply":     {"PUB a \r 0\r\n\r\n", "-ERR"},
 		"CR in the reply":     {"HPUB a b\rc 0 0\r\n\r\n", "-ERR"},
 		"LF in the subject":   {"PUB \na 0\r\n\r\n", "-ERR"},
+		"Unicode space":       {"SUB \u00a0 2\r\n", "-ERR"},
+		"Unicode letter":      {"SUB é 2\r\nPUB é 0\r\n\r\n", "MSG é 2 0"},
 		"second CONNECT":      {"CONNECT {}\r\n", "-ERR"},
 		"endless line":        {"PUB " + strings.Repeat("a", 1<<16), "-ERR"},
 	} {

@@ -20,6 +20,7 @@ func TestOutputFilter(t *testing.T) {
 		"lower case":         {"lmsg a 0\r\n\r\n", errForged},
 		"bare line feed":     {"LMSG a 0\n\r\n", errForged},
 		"carriage return":    {"LMSG a 1\r0\r\n\r\n", errForged},
+		"Unicode space":      {"LS+ \u00a0\r\n", errForged},
 		"tab":                {"LS+ a\tq\t1\r\n", errForged},
 		"many tokens":        {"LS+ " + deep + "x\r\nLS+ " + deep + "y\r\n", errForged},
 		"long subject":       {"LS+ " + deep + "x\r\nLS+ " + strings.Repeat("a", maxDefinitionBytes) + "\r\n", errForged},

@@ -160,7 +160,7 @@ func checkNames(field string, v reflect.Value) (err error) {
 	case reflect.String:
 		for token := range strings.SplitSeq(v.String(), ".") {
 			isFunction := field == "Destination" && transformFunction.MatchString(token)
-			if !isFunction && strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' }) {
+			if !isFunction && strings.ContainsFunc(token, isUnsafe) {
 				return fmt.Errorf("invalid name or subject %.100q: it has whitespace or a control character", v.String())
 			}
 		}

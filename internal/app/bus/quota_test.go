@@ -57,6 +57,7 @@ func TestDefinitionLimits(t *testing.T) {
 		"forged mirror":   {"STREAM.CREATE.J", `{"name":"J","mirror":{"name":"S\r\nPING","external":{"api":"$JS.other.API"}}}`, "control character"},
 		"forged group":    {"CONSUMER.CREATE.S", `{"stream_name":"S","config":{"deliver_subject":"d","deliver_group":"a b"}}`, "whitespace"},
 		"forged filter":   {"STREAM.UPDATE.S", `{"name":"S","sources":[{"name":"A","filter_subject":"{{ a(1) }}"}]}`, "whitespace"},
+		"Unicode space":   {"STREAM.CREATE.P", `{"name":"P","subjects":["\u00a0"]}`, "whitespace"},
 		"wildcard source": {"STREAM.CREATE.K", `{"name":"K","sources":[{"name":"S.x","external":{"api":"$JS.other.API"}}]}`, "invalid stream name"},
 		"other API":       {"STREAM.CREATE.L", `{"name":"L","mirror":{"name":"S","external":{"api":"$JS.API.CONSUMER.CREATE"}}}`, "invalid external API"},
 		"free text": {"STREAM.UPDATE.S", `{"name":"S","subjects":["s.>"],"allow_direct":true,"description":"a\nb","metadata":{"a b":"c d"},` +
