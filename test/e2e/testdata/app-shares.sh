@@ -49,6 +49,8 @@ step "protect the host's devices"
 expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /dev/null
 expect 'Read-only file system' argon app exec web --instance 1 -- chmod 600 /proc/1/fd/0
 expect 'Read-only file system' argon app exec web --instance 1 -- chmod 444 /proc/version
+must cat /sys/devices/pci0000:00/0000:00:00.0/vendor
+expect 'No such file' argon app exec web --instance 1 -- cat /sys/devices/pci0000:00/0000:00:00.0/vendor
 expect '^666$' stat -c %a /dev/null
 must argon app exec user -- sh -c 'echo discarded >/dev/null'
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -64,7 +65,8 @@ func isUserNamespace(n specs.LinuxNamespace) bool { return n.Type == specs.UserN
 
 // baseBundle returns the part of runc's configuration that needs no changes to the host.
 // The container's root file system must already be
-// mounted at the given root path, and the source of each mount must be mounted too.
+// mounted at the given root path, and the source of each mount must be mounted too. runc creates the working directory while it
+// has those sources open, so a symlink to /proc/self/fd/N/.. would lead from a plain directory to its parent on the host.
 func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mounts []container.Mount) (*specs.Spec, error) {
 	all, err := resolveTargets(root, systemMounts(s.ShmBytes), append(tmpMounts(s), ownMounts(withoutNeedless(s, root, mounts))...))
 	if err != nil {
@@ -93,6 +95,9 @@ func baseBundle(s *container.Spec, root string, u runc.Users, who specs.User, mo
 	if s.UsesHostIDs() {
 		if err := protectProc(b); err != nil {
 			return nil, err
+		}
+		if len(s.Devices) == 0 { // The libraries of a GPU look for it on the PCI bus.
+			b.Linux.MaskedPaths = append(b.Linux.MaskedPaths, hardwareDirs("/sys")...)
 		}
 	}
 	if s.FileServer {
@@ -127,6 +132,19 @@ func protectProc(b *specs.Spec) error {
 		}
 	}
 	return nil
+}
+
+// hardwareDirs returns the directories of sysfs in which user 0 can read serial numbers and the memory of PCI devices.
+func hardwareDirs(sysfs string) []string {
+	dirs := []string{sysfs + "/devices/virtual/dmi"}
+	devices, _ := filepath.Glob(sysfs + "/bus/pci/devices/*") // fails only for an invalid pattern
+	for _, device := range devices {
+		resolved, err := filepath.EvalSymlinks(device) // fails if the device has just been removed
+		if bus := path.Dir(resolved); err == nil && strings.HasPrefix(path.Base(bus), "pci") && !slices.Contains(dirs, bus) {
+			dirs = append(dirs, bus)
+		}
+	}
+	return dirs
 }
 
 // grantFileServer gives a container the privileges of an NFS server. Such a server acts as each

@@ -43,6 +43,16 @@ func tree(t *testing.T, entries ...string) string {
 	return root
 }
 
+func TestHardwareDirs(t *testing.T) {
+	sysfs := tree(t, "devices/pci0/a/b/", "devices/pci0/c/", "devices/platform/pci1/d/",
+		"bus/pci/devices/a -> ../../../devices/pci0/a", "bus/pci/devices/b -> ../../../devices/pci0/a/b",
+		"bus/pci/devices/c -> ../../../devices/pci0/c", "bus/pci/devices/d -> ../../../devices/platform/pci1/d")
+	want := []string{sysfs + "/devices/virtual/dmi", sysfs + "/devices/pci0", sysfs + "/devices/platform/pci1"}
+	if got := hardwareDirs(sysfs); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestMountTargets(t *testing.T) {
 	for name, c := range map[string]struct {
 		// volume lists the files in the source directory of each mount.
