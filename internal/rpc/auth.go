@@ -67,7 +67,7 @@ func (a *API) authenticated(h http.Handler) http.Handler {
 		var err error
 		switch {
 		case allowsAnonymous(r.URL.Path):
-			r.Body = http.MaxBytesReader(w, r.Body, maxAdmission)
+			r.Body = http.MaxBytesReader(nil, r.Body, maxAdmission)
 			// If the deadline cannot be set, the worst outcome is a slow call.
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(admissionTimeout))
 		case token != "" && c.Server() == nil:

@@ -127,7 +127,9 @@ func (l *limiter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.ContentLength > MaxMessageBytes:
 		l.reject(w, r, toHTTPError(&http.MaxBytesError{Limit: MaxMessageBytes}))
 	default:
-		r.Body = http.MaxBytesReader(w, body, MaxMessageBytes)
+		// Given w, the reader would set a response header at the limit. The JSON gateway reads the body of a stream in a second
+		// goroutine, and concurrent writes to the header's map abort the process.
+		r.Body = http.MaxBytesReader(nil, body, MaxMessageBytes)
 		l.next.ServeHTTP(w, r)
 	}
 }
