@@ -17,7 +17,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 )
 
-// A project can have maxUnpacks unpack jobs on a server, each of which may need a decompression window of 128 MiB. A job
+// A project can have maxUnpacks unpack jobs on a server. Each job may need a decompression window of 128 MiB. A job
 // stops counting after maxUnpackTurn.
 const maxUnpacks, maxUnpackTurn = 8, 24 * time.Hour
 
