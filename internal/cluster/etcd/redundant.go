@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/server/v3/etcdserver"
-	"google.golang.org/grpc"
 
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
 	"github.com/argon-cluster/argon/internal/cluster/multipath"
@@ -26,9 +25,9 @@ import (
 const peerProbeInterval = 200 * time.Millisecond
 
 // useDataNetwork serves both of etcd's ports on this server's data address, and fails connections
-// to the other members over between their addresses, until ctx is done. The clients channel
-// delivers etcd's gRPC server once etcd is ready to serve clients.
-func (s *Server) useDataNetwork(ctx context.Context, c Config, clients <-chan *grpc.Server, log *slog.Logger) error {
+// to the other members over between their addresses, until ctx is done. The ready channel
+// is closed once etcd is ready to serve clients.
+func (s *Server) useDataNetwork(ctx context.Context, c Config, ready <-chan struct{}, log *slog.Logger) error {
 	transports, err := peerTransports(s.Embedded.Server)
 	if err != nil {
 		return err
@@ -45,10 +44,9 @@ func (s *Server) useDataNetwork(ctx context.Context, c Config, clients <-chan *g
 	s.background.Go(func() { s.probePeers(ctx, c.Paths, log) })
 	s.background.Go(func() {
 		select {
-		case server := <-clients:
-			s.clients.Store(server)
+		case <-ready:
 			// Both addresses share one server, and with it the access policy and the limits.
-			c.Paths.Serve(ctx, c.Ports.Etcd, func(ln net.Listener) { _ = server.Serve(ln) })
+			c.Paths.Serve(ctx, c.Ports.Etcd, func(ln net.Listener) { _ = s.clients.Load().Serve(ln) })
 		case <-ctx.Done():
 		}
 	})

@@ -91,7 +91,7 @@ type Server struct {
 	Embedded *embed.Etcd
 	peers    *peerPort
 	// clients is the gRPC server of the client port. It is nil until etcd is ready to serve.
-	clients atomic.Pointer[grpc.Server]
+	clients *atomic.Pointer[grpc.Server]
 	// background tracks the goroutines that end when stopping is called.
 	background sync.WaitGroup
 	// Local and Leases are in-process clients of this etcd member. The gateway for confined servers
@@ -139,12 +139,17 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
 		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
 	txnChain := []grpc.UnaryServerInterceptor{queueWrites(), endLostTxns(&started)}
-	clients := make(chan *grpc.Server, 1)
+	clients, ready := new(atomic.Pointer[grpc.Server]), make(chan struct{})
 	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
 		if isCatalog {
 			c.Services(server)
 		}
-		clients <- server
+		// No handler runs before this function returns, so either stopClients or the check below stops them all.
+		clients.Store(server)
+		if streams.Err() != nil {
+			server.Stop()
+		}
+		close(ready)
 	}
 	if isCatalog {
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(txnChain...))
@@ -163,7 +168,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		stopping()
 		return nil, fmt.Errorf("start etcd in %s: %w", c.Data, err)
 	}
-	s := &Server{Embedded: e, peers: peers, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	s := &Server{Embedded: e, peers: peers, clients: clients, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
 	if isCatalog {
 		local := localClient(streams, e.Server, txnChain)
 		s.Local, s.Leases, s.KV = catalog.NewStore(local), v3rpc.NewQuotaLeaseServer(e.Server), local
@@ -180,7 +185,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		stalls.calls.Wait()
 	})
 	go s.watch(c.Scale, log)
-	if err := s.useDataNetwork(streams, c, clients, log); err != nil {
+	if err := s.useDataNetwork(streams, c, ready, log); err != nil {
 		s.close()
 		return nil, err
 	}
