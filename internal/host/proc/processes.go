@@ -103,22 +103,16 @@ func (s *Processes) allowed() error {
 
 // start runs a process under its reserved ID.
 func (s *Processes) start(p Process, one *process) (pid int, err error) {
-	var cmd *exec.Cmd
-	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err == nil {
-		cmd, err = s.spawn(p, one, log)
-	}
+	cmd, err := s.spawn(p, one)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
 		delete(s.byID, p.ID)
 		close(one.exited)
-		_ = log.Close() // A nil file only returns an error.
 		return 0, fmt.Errorf("start %s: %w", p.ID, err)
 	}
 	one.pid = cmd.Process.Pid
 	s.wg.Go(func() { s.wait(p.ID, one, cmd) })
-	s.wg.Go(func() { s.limitLog(log, one.exited) })
 	err = s.allowed()
 	if one.killRequested {
 		err = fmt.Errorf("%s was killed while starting", p.ID)
@@ -151,7 +145,12 @@ func (s *Processes) limitLog(log *os.File, exited <-chan struct{}) {
 }
 
 // spawn starts a process in its own cgroup.
-func (s *Processes) spawn(p Process, one *process, log *os.File) (_ *exec.Cmd, err error) {
+func (s *Processes) spawn(p Process, one *process) (_ *exec.Cmd, err error) {
+	log, err := nofollow.OpenFile(p.LogPath, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open log file: %w", err)
+	}
+	s.wg.Go(func() { s.limitLog(log, one.exited) }) // A failed start closes one.exited too.
 	cmd := exec.Command(p.Path, p.Args...)
 	cmd.Dir, cmd.Env = p.Dir, s.opts.Env
 	cmd.Stdout, cmd.Stderr = log, log
