@@ -26,6 +26,7 @@ DEMO_GUEST := build/nfs.img
 SEAWEEDFS := build/seaweedfs/bin/weed
 OPENTOFU  := build/opentofu/bin/tofu
 WEB_MODULES := web/node_modules/.package-lock.json
+WEB_API     := web/src/gen
 
 # Dependencies missing from a fresh Debian install, as PROOF=PACKAGE for scripts/need.sh.
 RUN_NEEDS   := qemu-system-x86_64=qemu-system-x86 qemu-img=qemu-utils ip=iproute2
@@ -68,12 +69,12 @@ $(WEB_MODULES): web/package-lock.json
 	@command -v npm >/dev/null || { echo "web: install Node.js 20.19 or later, with npm" >&2; exit 1; }
 	cd web && npm ci
 
-.PHONY: web-modules
-web-modules: $(WEB_MODULES)
+# Both the console and its browser tests import this code.
+$(WEB_API): $(WEB_MODULES) web/buf.gen.yaml $(wildcard api/argon/*/*.proto api/argon/*/*/*.proto)
+	$(BUF) generate --template web/buf.gen.yaml
 
 .PHONY: web-deps
-web-deps: web-modules
-	$(BUF) generate --template web/buf.gen.yaml
+web-deps: $(WEB_API)
 
 .PHONY: web
 web: web-deps ## Rebuild the committed bundle of the web console (needs Node.js)
@@ -204,7 +205,7 @@ test-race-core: needs-ci ## Run the replication and fencing tests with the race 
 	go test -race $(UNIT) $(RACE_CORE) | $(REPORT)
 
 .PHONY: test-e2e
-test-e2e: needs-ci $(WEB_MODULES) build $(GUEST) ## Run the end-to-end tests not covered by test or qualify
+test-e2e: needs-ci web-deps build $(GUEST) ## Run the end-to-end tests not covered by test or qualify
 	$(E2E) -parallel 3 -timeout 50m -tier ci | $(REPORT)
 
 .PHONY: test-terraform

@@ -100,8 +100,8 @@ func runPlaywright(c *harness.Cluster, spec string, env ...string) {
 	t.Helper()
 	web := filepath.Join(harness.Root(t), "web")
 	playwright := filepath.Join(web, "node_modules", ".bin", "playwright")
-	if _, err := os.Stat(playwright); err != nil {
-		t.Skipf("Playwright is not installed (run make web-deps): %v", err)
+	if _, err := os.Stat(filepath.Join(web, "src", "gen")); err != nil {
+		t.Skipf("the browser tests are not set up (run make web-deps): %v", err)
 	}
 	cmd := exec.CommandContext(t.Context(), playwright, "test", "--max-failures=1", spec+".spec.ts")
 	cmd.Dir = web
