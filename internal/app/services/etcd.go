@@ -20,7 +20,8 @@ import (
 // newEtcd returns the etcd client API for one app. It omits the calls that change membership,
 // manage users or perform maintenance.
 func newEtcd(space *appetcd.Space, client *clientv3.Client) http.Handler {
-	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), grpc.StreamInterceptor(releaseMessages), maxElements.GRPCOption())
+	s := grpc.NewServer(grpc.MaxRecvMsgSize(MaxMessageBytes), maxElements.GRPCOption(),
+		grpc.UnaryInterceptor(meterCall), grpc.StreamInterceptor(meterStream))
 	services := space.Services()
 	etcdserverpb.RegisterKVServer(s, services.KV)
 	etcdserverpb.RegisterLeaseServer(s, services.Lease)

@@ -164,6 +164,9 @@ type bodyKey struct{}
 type meteredBody struct {
 	io.ReadCloser
 	input *appetcd.Gauge
+	// handling counts the request's gRPC handler. It runs in its own goroutine, which grpc.Server.ServeHTTP does not wait for
+	// if the client cancels the request. No handler starts once finished is set.
+	handling sync.WaitGroup
 
 	mu       sync.Mutex
 	charged  int64
@@ -193,25 +196,56 @@ func (b *meteredBody) release(n int64) {
 	b.input.Add(-n)
 }
 
+// finish waits until the request's gRPC handler has returned, and then stops counting the body.
 func (b *meteredBody) finish() {
 	b.mu.Lock()
 	b.finished = true
 	b.mu.Unlock()
+	b.handling.Wait()
 	b.release(MaxInputBytes)
 }
 
-// releaseMessages is a gRPC interceptor for client streams. Once a message has been received, the
-// interceptor stops counting it toward MaxInputBytes. Otherwise a long-lived stream would reach
-// that limit.
-func releaseMessages(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	body, ok := stream.Context().Value(bodyKey{}).(*meteredBody)
+// startHandler reports whether a handler may still start. If so, it must call b.handling.Done.
+func (b *meteredBody) startHandler() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.finished {
+		b.handling.Add(1)
+	}
+	return !b.finished
+}
+
+// whileCounted runs a gRPC handler, and keeps its request counted until the handler returns.
+func whileCounted(ctx context.Context, handle func(*meteredBody) error) error {
+	body, ok := ctx.Value(bodyKey{}).(*meteredBody)
 	if !ok {
 		return status.Error(codes.Internal, "internal error: the request's size is not being metered")
 	}
-	if info.IsClientStream {
-		stream = releasingStream{stream, body}
+	if !body.startHandler() {
+		return status.Error(codes.Canceled, "the request has ended")
 	}
-	return handler(srv, stream)
+	defer body.handling.Done()
+	return handle(body)
+}
+
+// meterCall is the gRPC interceptor for unary calls.
+func meterCall(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (res any, err error) {
+	err = whileCounted(ctx, func(*meteredBody) (err error) {
+		res, err = handler(ctx, req)
+		return err
+	})
+	return res, err
+}
+
+// meterStream is the gRPC interceptor for streams. Once a message of a client stream has been received, the
+// interceptor stops counting it toward MaxInputBytes. Otherwise a long-lived stream would reach that limit.
+func meterStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	return whileCounted(stream.Context(), func(body *meteredBody) error {
+		if info.IsClientStream {
+			stream = releasingStream{stream, body}
+		}
+		return handler(srv, stream)
+	})
 }
 
 type releasingStream struct {
