@@ -138,7 +138,7 @@ several), or to a remote cluster after "argon login".`,
 		login.NewTokenCommand(sess), login.NewSessionCommand(sess), login.NewOIDCCommand(sess), events.NewAuditCommand(sess))
 	addGroup(root, "Demo and development", dev.NewDemoCommand(sess), dev.NewCommand(sess))
 	root.AddCommand(versionCommand(sess), helper.NewTunnelCommand(), helper.NewTPMCommand(), helper.NewProxyCommand(sess),
-		helper.NewShimCommand(sess), helper.NewSetupCommand(sess), helper.NewFileToolCommand(sess))
+		helper.NewShimCommand(sess), helper.NewSetupCommand(sess), helper.NewFileToolCommand(sess), helper.NewBrokerCommand(sess))
 	root.AddCommand(helper.NewXenShimCommand(sess), helper.NewXenCleanupCommand(sess),
 		helper.NewShareArchiveCommand(sess), helper.NewComposeCommand(sess), helper.NewDefinitionCommand(sess))
 	root.SetFlagErrorFunc(command.FlagError)

@@ -549,16 +549,6 @@ func (m *Member) ClientTLS(serverID string, protocols ...string) *tls.Config {
 	return creds.ClientTLS(serverID, protocols)
 }
 
-// PeerTLS returns the TLS configuration for both ends of a connection between servers. It accepts
-// only servers of the cluster that are not confined. It returns nil if this server is unconfigured.
-func (m *Member) PeerTLS() *tls.Config {
-	creds := m.credentials()
-	if creds == nil {
-		return nil
-	}
-	return creds.PeerTLS()
-}
-
 // Bundle returns the current credentials of a server that has joined a cluster.
 func (m *Member) Bundle() *pki.Bundle { return m.credentials().Bundle() }
 

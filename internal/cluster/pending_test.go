@@ -2,45 +2,20 @@ package cluster
 
 import (
 	"bufio"
-	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
 	"strconv"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/net/http2"
 
-	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 )
-
-// startMesh starts the server's nats-server. It does so by connecting a client.
-func (s *testServer) startMesh() {
-	t := s.w.t
-	mesh := bus.NewMesh(bus.MeshOptions{
-		ServerID: "mesh", ClusterID: "c", Address: s.options.Address, TLS: s.member.PeerTLS, Log: s.options.Log, Pending: s.member.Pending(),
-		AppEtcd: func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, s.view) },
-	})
-	t.Cleanup(mesh.Close)
-	socket := filepath.Join(t.TempDir(), bus.SocketName)
-	ln, err := net.Listen("unix", socket)
-	mustSucceed(t, err)
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = mesh.Serve(t.Context(), ln, bus.Client{InstanceID: "c", Account: "p"}) })
-	t.Cleanup(serving.Wait)
-	client, err := nats.Connect("nats://argon", nats.SetCustomDialer(unixDialer(socket)), nats.Timeout(timeout), nats.NoReconnect())
-	mustSucceed(t, err)
-	client.Close()
-}
 
 func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 	t.Parallel()
@@ -49,7 +24,7 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 	voter := newTestCluster(t).server()
 	voter.member.confinement.Pending = pending
 	voter.create()
-	voter.startMesh() // This also starts the app etcd.
+	mustSucceed(t, errorOf(voter.member.Membership.AppClient(t.Context(), voter.view))) // This starts the app etcd.
 	dial := func(port int) net.Conn {
 		conn, err := net.Dial("tcp", net.JoinHostPort(voter.options.Address, strconv.Itoa(port)))
 		mustSucceed(t, err)
@@ -92,31 +67,17 @@ func TestFloodOfUnauthenticatedConnections(t *testing.T) {
 			return errorOf(http.ReadResponse(input, &http.Request{Method: http.MethodHead}))
 		}
 	}
-	meshPort := func(int) func() error {
-		conn, err := openRoute(voter, voter)
-		mustSucceed(t, err)
-		input := bufio.NewReader(conn)
-		return func() error {
-			_, _ = io.WriteString(conn, "PING\r\n")
-			for {
-				if line, err := input.ReadString('\n'); err != nil || line == "PONG\r\n" {
-					return err
-				}
-			}
-		}
-	}
 	for _, tt := range []struct {
-		port, flood  int
+		port         int
 		authenticate func(port int) func() error
 	}{
-		{voter.options.Ports.Etcd, capacity, grpcPort},
-		{etcd.AppPort, capacity, grpcPort},
-		{voter.options.Ports.Peer, capacity, peerPort},
-		{etcd.AppPeerPort, capacity, peerPort},
-		{bus.Port, capacity / 4, meshPort}, // a relayed connection counts four times
+		{voter.options.Ports.Etcd, grpcPort},
+		{etcd.AppPort, grpcPort},
+		{voter.options.Ports.Peer, peerPort},
+		{etcd.AppPeerPort, peerPort},
 	} {
 		oldest := track()
-		for range tt.flood {
+		for range capacity {
 			dial(tt.port)
 		}
 		if _, err := oldest.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {

@@ -251,9 +251,8 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.disks.OnFound(m.agent.ReplicaFound)
 	m.appEtcd = func(ctx context.Context) (*clientv3.Client, error) { return s.member.Membership.AppClient(ctx, m.view) }
 	m.apps = app.NewServices(app.Options{
-		ServerID: id, ClusterID: clusterID, Address: s.enrollment.Address(), View: m.view, Peers: m.peers,
-		Keys: m.secrets.Keys(), Etcd: m.appEtcd,
-		PeerTLS: s.member.PeerTLS, Pending: s.member.Pending(), HasConfinedCertificate: s.member.Confined, Log: s.Log,
+		ServerID: id, View: m.view, Peers: m.peers, Keys: m.secrets.Keys(), Etcd: m.appEtcd,
+		HasConfinedCertificate: s.member.Confined, Log: s.Log,
 	})
 	m.data = s.newDataPort(m, clusterID)
 	s.metrics.Add(served, metrics.Usage{ServerID: id, State: m.view.State, Read: usage.Counters}, metrics.Spoofing{

@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/agent/app"
 	"github.com/argon-cluster/argon/internal/agent/cephnode"
 	"github.com/argon-cluster/argon/internal/agent/machine"
-	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/internal/host"
@@ -183,7 +182,7 @@ func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.P
 			uint16(cmp.Or(o.PeerPort, identity.DefaultPeerPort)), uint16(cmp.Or(o.EtcdPort, identity.DefaultEtcdPort)),
 			// Other servers may use the defaults.
 			identity.DefaultAPIPort, identity.DefaultDataPort, identity.DefaultPeerPort, identity.DefaultEtcdPort,
-			etcd.AppPeerPort, etcd.AppPort, bus.Port, layout.RelayPort,
+			etcd.AppPeerPort, etcd.AppPort, layout.RelayPort,
 		},
 		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
 	}

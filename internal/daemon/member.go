@@ -156,7 +156,6 @@ func (s *server) runLoops(ctx context.Context, m *components) error {
 		func(ctx context.Context) error { return s.member.Backups.Run(ctx, m.view) },
 		func(ctx context.Context) error { return s.member.Renewer.Run(ctx, m.view) },
 		s.member.WatchSuccession,
-		m.apps.Run,
 		backupjob.Runner{Env: s.Env(), Freezer: s.freezer, CephAccess: m.cephAccess}.Run,
 		func(ctx context.Context) error {
 			return app.ReleaseMountPoints(ctx, m.view, m.serverID, m.mounts, s.Log)

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/prometheus/procfs"
 
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
@@ -87,34 +90,92 @@ func TestBus(t *testing.T) {
 	})
 }
 
-// jetStreamOf returns a JetStream client that uses the bus socket of the app's instance on server
-// s. It returns once the bus responds.
-func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
+// TestBroker checks that a project's broker is an isolated process, and that its clients recover when that process or its server fails.
+func TestBroker(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true}) // A shared cluster may have the brokers of other projects.
+	c.Argon(c.S(1), "app", "run", "web", harness.Program(t), "--instances", "all")
+	clients := map[string]*nats.Conn{}
+	for _, s := range c.Servers() {
+		clients[s.Name] = natsOf(t, c, s, "web")
+		_, err := clients[s.Name].Subscribe(s.Name, func(m *nats.Msg) { _ = m.Respond(nil) })
+		must(t, err)
+	}
+	awaitReplies := func() {
+		t.Helper()
+		for from, client := range clients {
+			for to := range clients {
+				c.Eventually(to+" answers "+from, func() bool {
+					_, err := client.Request(to, nil, time.Second)
+					return err == nil
+				})
+			}
+		}
+	}
+	awaitReplies()
+	_, pid := findBroker(t, c)
+	run(t, "sh", "-ec", `cd /proc/$0; test -z "$(ls root/)"; grep -q '^Uid:.[1-9]' status; test "$(grep -c eth0 net/dev)" = 0
+		grep -q 'Max data size *[0-9]' limits; test "$(cut -d' ' -f19 task/*/stat | sort -n | head -1)" -ge 5`, strconv.Itoa(pid))
+	must(t, syscall.Kill(pid, syscall.SIGKILL))
+	awaitReplies()
+
+	host, _ := findBroker(t, c)
+	must(t, host.Kill(t.Context()))
+	delete(clients, host.Name)
+	began := time.Now()
+	awaitReplies()
+	t.Logf("messaging was unavailable for %v", time.Since(began).Round(time.Millisecond))
+}
+
+// findBroker returns the server and the process ID of a cluster's only broker.
+func findBroker(t *testing.T, c *harness.Cluster) (host *devcluster.Server, pid int) {
+	t.Helper()
+	processes, err := procfs.AllProcs()
+	must(t, err)
+	for _, s := range c.Servers() {
+		daemons, err := s.PIDs(devcluster.Daemon)
+		must(t, err)
+		for _, p := range processes {
+			args, _ := p.CmdLine() // The process may have exited.
+			if stat, _ := p.Stat(); slices.Contains(daemons, stat.PPID) && slices.Contains(args, bus.BrokerCommand) {
+				return s, p.PID
+			}
+		}
+	}
+	t.Fatal("no server runs a broker")
+	return nil, 0
+}
+
+// natsOf returns a client that uses the NATS socket of the app's instance on server s.
+func natsOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) *nats.Conn {
 	t.Helper()
 	v, err := c.View(c.S(1), app)
 	must(t, err)
 	for _, m := range v.GetStatus().GetInstances() {
-		if m.GetStatus().GetServerName() != s.Name {
-			continue
+		if m.GetStatus().GetServerName() == s.Name {
+			socket := harness.InstanceSocket(s, m.GetMeta().GetId(), bus.SocketName)
+			conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
+			must(t, err)
+			t.Cleanup(conn.Close)
+			return conn
 		}
-		socket := harness.InstanceSocket(s, m.GetMeta().GetId(), bus.SocketName)
-		conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
-		must(t, err)
-		t.Cleanup(conn.Close)
-		js, err := jetstream.New(conn)
-		must(t, err)
-		// A server joins the mesh when its first client connects. Requests have no responder until
-		// the server has a route to the bus.
-		c.Eventually("the bus responds to "+app+" on "+s.Name, func() bool {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			_, err := js.AccountInfo(ctx)
-			return err == nil
-		})
-		return js
 	}
 	t.Fatalf("app %s has no instance on %s", app, s.Name)
 	return nil
+}
+
+// jetStreamOf is like natsOf for JetStream. It returns once the bus has linked the app's account.
+func jetStreamOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) jetstream.JetStream {
+	t.Helper()
+	js, err := jetstream.New(natsOf(t, c, s, app))
+	must(t, err)
+	c.Eventually("the bus responds to "+app+" on "+s.Name, func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := js.AccountInfo(ctx)
+		return err == nil
+	})
+	return js
 }
 
 // socketDialer connects a NATS client to a Unix socket, ignoring the requested address.

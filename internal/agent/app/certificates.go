@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/credential"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/controller/keyrotation"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
@@ -94,4 +95,10 @@ func ownerOf(st *catalog.State, c *catalogv1.Machine) credential.Owner {
 		}
 	}
 	return owner
+}
+
+// isConfined reports whether this server's catalog record or its certificate marks the server as
+// confined. The record and the certificate disagree briefly after the server's roles change.
+func (s *Services) isConfined() bool {
+	return s.o.HasConfinedCertificate() || record.Confined(s.o.View.State().Servers.Get(s.o.ServerID))
 }

@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net"
@@ -21,7 +20,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/peer"
-	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/host/nofollow"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
@@ -30,19 +28,14 @@ import (
 
 // Options configures Services.
 type Options struct {
-	ServerID, ClusterID string
-	// Address is the address at which other servers reach this server.
-	Address string
-	View    *catalog.View
-	Peers   *peer.Clients
+	ServerID string
+	View     *catalog.View
+	Peers    *peer.Clients
 	// Keys decrypts the seed of the app CA.
 	Keys *secret.Keys
 	// Etcd returns a client of the etcd cluster that stores app data, and starts that cluster if
 	// necessary.
 	Etcd func(context.Context) (*clientv3.Client, error)
-	// PeerTLS and Pending secure the NATS routes between servers; see bus.MeshOptions.
-	PeerTLS func() *tls.Config
-	Pending *peerlimit.Pending
 	// HasConfinedCertificate reports whether this server's certificate is that of a confined server.
 	HasConfinedCertificate func() bool
 	Log                    *slog.Logger
@@ -52,19 +45,17 @@ type Options struct {
 type Services struct {
 	o               Options
 	clusterServices *services.Server
-	messages        *bus.Mesh
+	messages        *bus.Router
 	shareUsage      shareUsage
 }
 
-// NewServices returns Services. The caller must call Run and, at the end, Close.
+// NewServices returns Services. The caller must call Close.
 func NewServices(o Options) *Services {
 	lease := func() time.Duration { return record.Lease(o.View.State().Cluster.GetSettings()) }
-	s := &Services{o: o, clusterServices: &services.Server{AppEtcd: o.Etcd, Lease: lease, Log: o.Log}}
-	s.messages = s.newMesh(o)
-	return s
+	return &Services{o: o, clusterServices: &services.Server{AppEtcd: o.Etcd, Lease: lease, Log: o.Log}, messages: newRouter(o)}
 }
 
-// Close stops this server's NATS server.
+// Close stops this server's message brokers.
 func (s *Services) Close() { s.messages.Close() }
 
 // ServeInstance provides the cluster services to an app instance, on sockets in its container.

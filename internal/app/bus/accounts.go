@@ -15,7 +15,7 @@ import (
 
 // accounts is a nats-server account resolver that resolves any name to a NATS account. Accounts
 // isolate their messages from each other. nats-server identifies an account by a public key. That
-// key is derived from the account's name, so servers agree on accounts without coordination.
+// key is derived from the account's name, so brokers and buses agree on accounts without coordination.
 // nats-server also requires account claims to be signed by a trusted NATS operator. This process
 // acts as that operator.
 type accounts struct {

@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-var errBacklogFull = errors.New("too much unread data on the connection between a message bus and its server")
+var errBacklogFull = errors.New("too much unread data on the connection between a message bus and a broker")
 
 // backlog is a bounded buffer between a nats-server and a slower reader. A nats-server buffers
 // without limit for a leaf node connection, so its output must be read immediately.

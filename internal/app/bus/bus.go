@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/url"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"time"
 
@@ -57,8 +58,7 @@ type Options struct {
 }
 
 // bus stores the messages of all accounts. It is a nats-server with JetStream. For each account, it
-// has one leaf node connection to the mesh, the network of nats-servers that run on the cluster's
-// servers.
+// has one leaf node connection to the account's broker.
 type bus struct {
 	Options
 	// system is the key of the nats-server's system account.
@@ -68,17 +68,18 @@ type bus struct {
 	capacity int64
 	nats     *server.Server
 	quota    quota
-	// gates is the listener for the nats-server's leaf node connections. Each connection is relayed
-	// to the address in Options.Link by a gate, which enforces the account's limits.
-	gates net.Listener
-	// budgets holds a *budget for each account that has been connected to the mesh, keyed by the
+	// gates holds a listener for the leaf node connections of each current account, by name. The account must be known before
+	// the nats-server names it, because it selects the broker that speaks first. Only followAccounts uses the map.
+	gates   map[string]net.Listener
+	serving sync.WaitGroup
+	// budgets holds a *budget for each account that has been connected to a broker, keyed by the
 	// account's public key.
 	budgets sync.Map
 }
 
 // Run runs a bus until ctx is done. Messages are synced to disk before they are acknowledged.
 func Run(ctx context.Context, o Options) error {
-	b := &bus{Options: o}
+	b := &bus{Options: o, gates: map[string]net.Listener{}}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if err := b.start(func(why string) { cancel(fatalError(why)) }); err != nil {
@@ -86,16 +87,10 @@ func Run(ctx context.Context, o Options) error {
 	}
 	defer b.nats.WaitForShutdown()
 	defer b.nats.Shutdown()
-	var err error
-	if b.gates, err = new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0"); err != nil {
-		return fmt.Errorf("listen for the leaf node connections of each NATS account on the bus: %w", err)
-	}
-	defer b.gates.Close()
 	if b.adjust != nil {
 		b.adjust(b)
 	}
 	var guarding sync.WaitGroup
-	guarding.Go(func() { b.serveGates(ctx) })
 	guarding.Go(func() { b.measureAccounts(ctx) })
 	ready := make(chan struct{})
 	guarding.Go(func() { b.guard(ctx, sync.OnceFunc(func() { close(ready) })) })
@@ -173,7 +168,7 @@ func (b *bus) configureAccount(c *jwt.AccountClaims) {
 	c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
 }
 
-// options returns the nats-server's options, with the given leaf node connections to the mesh.
+// options returns the nats-server's options, with the given leaf node connections to the brokers.
 func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
@@ -199,9 +194,10 @@ func usableSpace(dir string) (int64, error) {
 	return int64(disk.Blocks) * disk.Bsize / 10 * 9, nil
 }
 
-// followAccounts keeps every current NATS account connected to the mesh, which is the network of
-// nats-servers on the cluster's servers. It runs until ctx is done.
+// followAccounts keeps every current NATS account connected to its broker. It runs until ctx is done.
 func (b *bus) followAccounts(ctx context.Context) {
+	defer b.serving.Wait()
+	defer b.closeGates(nil)
 	for {
 		err := b.receiveAccounts(ctx)
 		if ctx.Err() != nil {
@@ -224,30 +220,50 @@ func (b *bus) receiveAccounts(ctx context.Context) error {
 		if err := from.Decode(&accounts); err != nil {
 			return err
 		}
-		if err := b.link(accounts); err != nil {
+		if err := b.link(ctx, accounts); err != nil {
 			b.Log.Warn("failed to update the accounts of the bus; retrying", "err", err)
 			return err
 		}
 	}
 }
 
-// link connects the given accounts to the mesh of nats-servers, and disconnects all other accounts.
+// link connects the given accounts to their brokers, and disconnects all other accounts.
 // The list must not contain duplicates.
-func (b *bus) link(accounts []string) error {
+func (b *bus) link(ctx context.Context, accounts []string) error {
 	var links []*server.RemoteLeafOpts
 	for _, account := range accounts {
 		key, err := keyOf(account)
 		if err != nil {
 			return err
 		}
-		b.budgets.LoadOrStore(key, &budget{bus: b, name: account, key: key})
+		if b.gates[account] == nil {
+			ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+			if err != nil {
+				return fmt.Errorf("listen for the link of account %s: %w", account, err)
+			}
+			b.gates[account] = ln
+			limits, _ := b.budgets.LoadOrStore(key, &budget{bus: b, name: account, key: key})
+			b.serving.Go(func() { b.serveGates(ctx, ln, limits.(*budget)) })
+		}
 		links = append(links, &server.RemoteLeafOpts{
 			LocalAccount: key, Compression: uncompressed,
-			URLs: []*url.URL{{Scheme: "nats-leaf", User: url.User(key), Host: b.gates.Addr().String()}},
+			URLs: []*url.URL{{Scheme: "nats-leaf", User: url.User(key), Host: b.gates[account].Addr().String()}},
 		})
 	}
 	if err := b.nats.ReloadOptions(b.options(links)); err != nil {
-		return fmt.Errorf("connect NATS accounts to the messaging mesh: %w", err)
+		return fmt.Errorf("connect NATS accounts to their brokers: %w", err)
 	}
+	b.closeGates(accounts)
 	return nil
+}
+
+// closeGates closes the listeners of all accounts that are not in a list.
+func (b *bus) closeGates(except []string) {
+	except = slices.Sorted(slices.Values(except))
+	for account, ln := range b.gates {
+		if _, found := slices.BinarySearch(except, account); !found {
+			_ = ln.Close()
+			delete(b.gates, account)
+		}
+	}
 }

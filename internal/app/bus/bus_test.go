@@ -27,9 +27,9 @@ func staticAccounts(accounts ...string) chan []string {
 	return all
 }
 
-// startBus runs a bus that is connected to the given Mesh, a server's NATS node. The bus runs until
+// startBus runs a bus that is connected to the given router. The bus runs until
 // the returned function is called.
-func startBus(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
+func startBus(t *testing.T, router *bus.Router, name, dir string, accounts <-chan []string, changes ...func(*bus.Options)) (end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -48,9 +48,9 @@ func startBus(t *testing.T, mesh *bus.Mesh, name, dir string, accounts <-chan []
 		return ln
 	}
 	links, told := listen("tcp", "127.0.0.1:0"), listen("unix", filepath.Join(t.TempDir(), bus.AccountsName))
-	run(func() error { return mesh.ServeLinks(ctx, links) })
+	run(func() error { return router.ServeLinks(ctx, links) })
 	run(func() error {
-		return mesh.ServeAccounts(ctx, told, func(ctx context.Context) iter.Seq[[]string] {
+		return router.ServeAccounts(ctx, told, func(ctx context.Context) iter.Seq[[]string] {
 			return func(yield func([]string) bool) {
 				for {
 					select {
@@ -108,7 +108,7 @@ func jetStream(t *testing.T, c *nats.Conn, domain ...string) jetstream.JetStream
 // TestStreams checks that an app can use a bus on another server, that acknowledged messages
 // survive the bus moving to a third server, and that each app has its own streams.
 func TestStreams(t *testing.T) {
-	all, dir := meshes(t, 3), t.TempDir()
+	all, dir := routers(t, 3), t.TempDir()
 	end := startBus(t, all[1], bus.DefaultName, dir, staticAccounts("p", "q"))
 	p, q := jetStream(t, connect(t, serve(t, all[0], "p"))), jetStream(t, connect(t, serve(t, all[0], "q")))
 	for _, js := range []jetstream.JetStream{p, q} {
@@ -139,7 +139,7 @@ func TestStreams(t *testing.T) {
 // objects on the default bus. A client can reach another bus by naming it. The storage quota is
 // enforced.
 func TestBuses(t *testing.T) {
-	all := meshes(t, 2)
+	all := routers(t, 2)
 	startBus(t, all[0], bus.DefaultName, t.TempDir(), staticAccounts("p"))
 	startBus(t, all[1], "orders", t.TempDir(), staticAccounts("p"))
 	c := connect(t, serve(t, all[1], "p"))
@@ -183,9 +183,9 @@ func TestBuses(t *testing.T) {
 
 // TestAccountChurn checks that adding and removing accounts does not disturb other accounts.
 func TestAccountChurn(t *testing.T) {
-	mesh, accounts := meshes(t, 1)[0], staticAccounts("p")
-	startBus(t, mesh, bus.DefaultName, t.TempDir(), accounts)
-	js := jetStream(t, connect(t, serve(t, mesh, "p")))
+	router, accounts := routers(t, 1)[0], staticAccounts("p")
+	startBus(t, router, bus.DefaultName, t.TempDir(), accounts)
+	js := jetStream(t, connect(t, serve(t, router, "p")))
 	eventually(t, "create stream", func(ctx context.Context) error {
 		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 		return err
@@ -198,7 +198,7 @@ func TestAccountChurn(t *testing.T) {
 			t.Fatalf("message %d: %v", i, err)
 		}
 	}
-	late := jetStream(t, connect(t, serve(t, mesh, "new-180")))
+	late := jetStream(t, connect(t, serve(t, router, "new-180")))
 	eventually(t, "get account info", func(ctx context.Context) error {
 		_, err := late.AccountInfo(ctx)
 		return err

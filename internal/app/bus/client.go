@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// This file checks what a container sends to the mesh.
+// This file checks what a container sends to its broker.
 //
-// The nats-server accepts a carriage return inside a subject, and copies it to the routes that all accounts share. Depending on
-// where its buffer ends, the next server then misreads the size of the message and takes the payload for operations of any account.
-// The mesh therefore receives only lines that have one possible reading.
+// The nats-server accepts a carriage return inside a subject, and copies it to the link of a bus. Depending on where its buffer
+// ends, the bus then misreads the size of the message and takes the payload for operations that its gate has not checked.
+// The nats-server therefore receives only lines that have one possible reading.
 
 var errInvalidOperation = errors.New("invalid NATS operation")
 

@@ -1,6 +1,14 @@
 package bus
 
-import "github.com/nats-io/nats-server/v2/server"
+import (
+	"context"
+	"log/slog"
+	"os"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/argon-cluster/argon/internal/host/fdpass"
+)
 
 // Limits that tests compare with.
 const (
@@ -24,10 +32,19 @@ func (o *Options) SendServer(to chan<- *server.Server) {
 // KeyOf returns the key of an account.
 var KeyOf = keyOf
 
-// ClosedClients returns the number of closed connections that the mesh remembers, and the number of open ones.
-func (m *Mesh) ClosedClients() (closed, open int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	list, _ := m.nats.Connz(&server.ConnzOptions{State: server.ConnClosed})
-	return len(list.Conns), m.nats.NumClients()
+// ObservedBroker is like ServeBroker, and sends the broker's nats-server to the given channel.
+func ObservedBroker(started chan<- *server.Server) BrokerFunc {
+	return func(ctx context.Context, control *os.File, log *slog.Logger) error {
+		conn, err := fdpass.Conn(control)
+		if err != nil {
+			return err
+		}
+		b, err := startBroker(log)
+		if err != nil {
+			return err
+		}
+		defer b.stop()
+		started <- b.nats
+		return b.serve(ctx, conn)
+	}
 }

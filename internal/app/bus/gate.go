@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -32,10 +33,10 @@ const (
 	minMessageCost = 8 << 10
 	// maxBatchBytes limits the response to a batched direct get.
 	maxBatchBytes = 32 << 20
-	// maxInputBacklog limits the input that a server buffers for a bus while the bus is not reading
+	// maxInputBacklog limits the input that a broker buffers for a bus while the bus is not reading
 	// from the connection.
 	maxInputBacklog = 128 << 20
-	// maxOutputBacklog limits the bytes that a bus has sent and that the server's nats-server has
+	// maxOutputBacklog limits the bytes that a bus has sent and that the broker has
 	// not read yet. It is larger than JetStream's flow control window of 32 MiB.
 	maxOutputBacklog = 48 << 20
 	// outputCheckBytes is the number of output bytes that an account's proxy (see gate) forwards
@@ -52,8 +53,7 @@ type gate struct {
 	bus     *bus
 	account *budget
 	// local is the connection to the bus's own nats-server. remote is the connection to the
-	// nats-server of the server that hosts the bus. Each write to either connection is a whole
-	// frame.
+	// account's broker. Each write to either connection is a whole frame.
 	local, remote net.Conn
 	// queued is the number of bytes counted toward maxQueuedBytes since JetStream's queues were
 	// last empty.
@@ -65,20 +65,19 @@ type gate struct {
 	ponged chan struct{}
 }
 
-// serveGates accepts the leaf node connections of the bus's nats-server until ctx ends. For each
-// connection it runs a gate, which is a proxy that enforces the account's limits.
-func (b *bus) serveGates(ctx context.Context) {
+// serveGates accepts the leaf node connections that the bus's nats-server makes for one account, until ln is closed. For each
+// connection it runs a gate, until ctx ends.
+func (b *bus) serveGates(ctx context.Context, ln net.Listener, account *budget) {
 	var gates sync.WaitGroup
 	defer gates.Wait()
-	defer context.AfterFunc(ctx, func() { _ = b.gates.Close() })()
 	for {
-		local, err := backoff.Accept(b.gates.Accept)
+		local, err := backoff.Accept(ln.Accept)
 		if err != nil {
 			return
 		}
 		gates.Go(func() {
 			defer local.Close()
-			g := &gate{bus: b, local: local, ponged: make(chan struct{}, 1)}
+			g := &gate{bus: b, account: account, local: local, ponged: make(chan struct{}, 1)}
 			switch err := g.run(ctx); {
 			case errors.Is(err, errBacklogFull):
 				b.Log.Warn("an app requested messages faster than it received them; resetting its link", "account", g.account.name)
@@ -110,29 +109,22 @@ func (g *gate) run(ctx context.Context) (err error) {
 	return context.Cause(ctx)
 }
 
-// handshake relays the server's INFO and the bus's CONNECT, which names the account.
+// handshake names the account, and then relays the broker's INFO and the bus's CONNECT.
 func (g *gate) handshake(fromRemote, fromLocal *bufio.Reader) error {
-	info, err := fromRemote.ReadBytes('\n')
-	if err != nil {
+	if err := writeHeader(g.remote, Client{Account: g.account.name, Link: true}); err != nil {
 		return err
 	}
-	if _, err := g.local.Write(info); err != nil {
+	if err := copyLine(g.local, fromRemote); err != nil {
 		return err
 	}
-	connect, err := fromLocal.ReadBytes('\n')
-	if err != nil {
-		return err
+	return copyLine(g.remote, fromLocal)
+}
+
+func copyLine(to io.Writer, from *bufio.Reader) error {
+	line, err := from.ReadSlice('\n')
+	if err == nil {
+		_, err = to.Write(line)
 	}
-	var options struct{ User string }
-	if err := json.Unmarshal(bytes.TrimPrefix(connect, []byte("CONNECT")), &options); err != nil {
-		return fmt.Errorf("parse CONNECT: %w", err)
-	}
-	account, ok := g.bus.budgets.Load(options.User)
-	if !ok {
-		return fmt.Errorf("unknown account %q", options.User)
-	}
-	g.account = account.(*budget)
-	_, err = g.remote.Write(connect)
 	return err
 }
 

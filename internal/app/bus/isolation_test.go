@@ -2,17 +2,16 @@ package bus_test
 
 import (
 	"bufio"
-	"context"
 	"crypto/sha256"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
@@ -69,60 +68,10 @@ func accountKey(t *testing.T, account string) string {
 	return key
 }
 
-// assignments is a fake catalog with one instance, whose account can change.
-type assignments struct {
-	mu      sync.Mutex
-	account string
-	changed chan struct{}
-}
-
-func assigned(account string) *assignments {
-	return &assignments{account: account, changed: make(chan struct{})}
-}
-
-func (a *assignments) lookup(_ context.Context, instanceID string) (string, <-chan struct{}) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if instanceID == "foreign" {
-		return "", a.changed
-	}
-	return a.account, a.changed
-}
-
-func (a *assignments) set(account string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	close(a.changed)
-	a.account, a.changed = account, make(chan struct{})
-}
-
-// tunnelTo returns a function that opens tunnels to voter.
-func tunnelTo(t *testing.T, voter *bus.Mesh, a *assignments) func(context.Context) (net.Conn, error) {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var serving sync.WaitGroup
-	t.Cleanup(func() { _ = ln.Close(); serving.Wait() })
-	serving.Go(func() {
-		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
-			serving.Go(func() { _ = voter.ServeTunnel(t.Context(), conn, a.lookup) })
-		}
-	})
-	return func(context.Context) (net.Conn, error) { return net.Dial("tcp", ln.Addr().String()) }
-}
-
-func confinedMesh(t *testing.T, voter *bus.Mesh, a *assignments) *bus.Mesh {
-	t.Helper()
-	return bus.NewMesh(bus.MeshOptions{Confined: func() bool { return true }, DialVoter: tunnelTo(t, voter, a), Log: slog.New(slog.DiscardHandler)})
-}
-
 func TestCannotSwitchAccount(t *testing.T) {
-	mesh := meshes(t, 1)[0]
-	victim, key := connect(t, serve(t, mesh, "victim")), accountKey(t, "victim")
-	// The confined server claims the victim's account, which the voter must ignore.
-	sockets := map[string]string{"local": serve(t, mesh, "attacker"), "tunnel": serve(t, confinedMesh(t, mesh, assigned("attacker")), "victim")}
+	all := routers(t, 2)
+	victim, key := connect(t, serve(t, all[1], "victim")), accountKey(t, "victim")
+	sockets := map[string]string{"local": serve(t, all[1], "attacker"), "tunnel": serve(t, all[0], "attacker")}
 	for path, socket := range sockets {
 		for name, handshake := range map[string]string{
 			"user":           `CONNECT {"user":"KEY"}`,
@@ -148,9 +97,9 @@ func TestCannotSwitchAccount(t *testing.T) {
 	}
 }
 
-// The nats-server accepts control characters in subjects, and would copy them to the routes that all accounts share.
+// The nats-server accepts control characters in subjects, and would copy them to the link of a bus.
 func TestClientOperationsAreChecked(t *testing.T) {
-	mesh := meshes(t, 1)[0]
+	router := routers(t, 1)[0]
 	large := strings.Repeat("\r\n"+strings.Repeat("?", 2998), 100)
 	for name, tc := range map[string]struct{ input, want string }{
 		"ordinary":            {"PUB a r 3\r\n\r\n?\r\n", "MSG a 1 r 3\r\n\r\n?\r\n"},
@@ -165,7 +114,7 @@ func TestClientOperationsAreChecked(t *testing.T) {
 		"endless line":        {"PUB " + strings.Repeat("a", 1<<16), "-ERR"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			output, open := dialRaw(t, serve(t, mesh, name)).exchange(`CONNECT {"verbose":false,"headers":true}` + "\r\nSUB a 1\r\n" + tc.input)
+			output, open := dialRaw(t, serve(t, router, name)).exchange(`CONNECT {"verbose":false,"headers":true}` + "\r\nSUB a 1\r\n" + tc.input)
 			if !strings.Contains(output, tc.want) || open != (tc.want != "-ERR") {
 				t.Errorf("open = %t, output %.1000q", open, output)
 			}
@@ -173,40 +122,28 @@ func TestClientOperationsAreChecked(t *testing.T) {
 	}
 }
 
-func TestTunnel(t *testing.T) {
-	voter, a := meshes(t, 1)[0], assigned("p")
-	local := connect(t, serve(t, voter, "p"))
-	if _, err := local.Subscribe("who", func(m *nats.Msg) { _ = m.Respond([]byte("local")) }); err != nil {
-		t.Fatal(err)
-	}
-	socket := serve(t, confinedMesh(t, voter, a), "p")
-	if got := awaitReply(t, connect(t, socket, nats.NoReconnect()), "who"); got != "local" {
-		t.Errorf("got reply %q through the tunnel", got)
-	}
-
-	conn, err := tunnelTo(t, voter, a)(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if output, open := newRawClient(t, conn).exchange("foreign\nCONNECT {}\r\n"); open {
-		t.Errorf("served a tunnel for another server's instance: %q", output)
-	}
-
+func TestTunnelNeedsAuthorization(t *testing.T) {
+	c := newCluster(t, 2, bus.ServeBroker)
+	socket := serve(t, c.routers[0], "p")
 	client := dialRaw(t, socket)
 	if output, open := client.exchange("CONNECT {}\r\n"); !open {
 		t.Fatalf("the tunnel was refused: %q", output)
 	}
-	a.set("")
+	c.set(&c.refused, "p")
 	if _, err := io.ReadAll(client); err != nil {
-		t.Errorf("the tunnel stayed open after the instance was unassigned: %v", err)
+		t.Errorf("the tunnel stayed open after it lost its authorization: %v", err)
+	}
+	if output, open := dialRaw(t, socket).exchange("CONNECT {}\r\n"); open {
+		t.Errorf("served a tunnel without authorization: %q", output)
 	}
 }
 
 func TestContainerLimits(t *testing.T) {
-	mesh := meshes(t, 1)[0]
+	started := make(chan *server.Server, 1)
+	router := newCluster(t, 1, bus.ObservedBroker(started)).routers[0]
 	const hello = `CONNECT {"verbose":false}` + "\r\n"
 	t.Run("connections", func(t *testing.T) {
-		socket := serve(t, mesh, "p")
+		socket := serve(t, router, "p")
 		for i := range bus.MaxConnections + 1 {
 			if output, open := dialRaw(t, socket).exchange(hello); open != (i < bus.MaxConnections) {
 				t.Fatalf("connection %d: open = %v, output %q", i+1, open, output)
@@ -214,7 +151,7 @@ func TestContainerLimits(t *testing.T) {
 		}
 	})
 	t.Run("subscriptions", func(t *testing.T) {
-		socket := serve(t, mesh, "p")
+		socket := serve(t, router, "p")
 		subscribe := func(c rawClient, from, to int) bool {
 			var text strings.Builder
 			for i := from; i < to; i++ {
@@ -234,22 +171,21 @@ func TestContainerLimits(t *testing.T) {
 		}
 	})
 	t.Run("closed connections", func(t *testing.T) { // Those of the tests above have been closed by now.
-		for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-			if _, open := mesh.ClosedClients(); open == 0 {
-				break
-			}
+		broker := <-started
+		for deadline := time.Now().Add(time.Minute); broker.NumClients() > 0 && time.Now().Before(deadline); {
+			time.Sleep(10 * time.Millisecond)
 		}
-		if closed, _ := mesh.ClosedClients(); closed > 1 {
-			t.Errorf("the subscriptions of %d closed connections are kept", closed)
+		if closed, _ := broker.Connz(&server.ConnzOptions{State: server.ConnClosed}); len(closed.Conns) > 1 {
+			t.Errorf("the subscriptions of %d closed connections are kept", len(closed.Conns))
 		}
 	})
 	t.Run("subject depth", func(t *testing.T) {
-		if output, _ := dialRaw(t, serve(t, mesh, "p")).exchange(hello + "SUB a" + strings.Repeat(".a", 100) + " 1\r\n"); !strings.Contains(output, "-ERR") {
+		if output, _ := dialRaw(t, serve(t, router, "p")).exchange(hello + "SUB a" + strings.Repeat(".a", 100) + " 1\r\n"); !strings.Contains(output, "-ERR") {
 			t.Errorf("accepted a subject with 101 tokens: %q", output)
 		}
 	})
 	t.Run("unread data", func(t *testing.T) {
-		socket := serve(t, mesh, "p")
+		socket := serve(t, router, "p")
 		idle := dialRaw(t, socket)
 		idle.exchange(hello + "SUB x 1\r\n")
 		publisher := connect(t, socket)
@@ -279,10 +215,10 @@ func (l logLines) Write(line []byte) (int, error) {
 }
 
 // The nats-server copies the deliver subject from the response of a mirror's upstream into a subscription.
-func TestUpstreamCannotReachTheMesh(t *testing.T) {
-	mesh, log := meshes(t, 1)[0], make(logLines, 100)
-	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.Log = slog.New(slog.NewTextHandler(log, nil)) })
-	c := connect(t, serve(t, mesh, "p"))
+func TestUpstreamCannotReachTheBroker(t *testing.T) {
+	router, log := routers(t, 1)[0], make(logLines, 100)
+	startBus(t, router, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.Log = slog.New(slog.NewTextHandler(log, nil)) })
+	c := connect(t, serve(t, router, "p"))
 	response := []byte(`{"name":"c","config":{"deliver_subject":"d\r\nCONNECT {\"cluster\":\"x\"}"}}`)
 	if _, err := c.Subscribe("$JS.fake.API.>", func(m *nats.Msg) { _ = m.Respond(response) }); err != nil {
 		t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// The nats-server runs inside the daemon, so a container's memory limit does not cover it. These
-// limits bound the memory that a container can make the nats-server use (docs/decisions/0069).
+// A container's memory limit does not cover its broker. These limits keep one container from using up the memory of the
+// broker, which the apps of a project share (docs/decisions/0069).
 const (
 	// MaxConnections is the number of NATS connections that one container may have open.
 	MaxConnections = 16

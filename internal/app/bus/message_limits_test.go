@@ -29,11 +29,11 @@ func createStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamC
 }
 
 func TestStoredMessageLimits(t *testing.T) {
-	mesh := meshes(t, 1)[0]
-	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("subjects", "ids", "storage", "long", "mirror", "other"),
+	router := routers(t, 1)[0]
+	startBus(t, router, bus.DefaultName, t.TempDir(), staticAccounts("subjects", "ids", "storage", "long", "mirror", "other"),
 		func(o *bus.Options) { o.SetQuota(10, 4<<10, 1<<20) })
 	open := func(t *testing.T, account string) (jetstream.JetStream, jetstream.Stream) {
-		js := jetStream(t, connect(t, serve(t, mesh, account)))
+		js := jetStream(t, connect(t, serve(t, router, account)))
 		return js, createStream(t, js, jetstream.StreamConfig{Name: "S", Subjects: []string{"s.>"}, Duplicates: time.Hour})
 	}
 	other, _ := open(t, "other")
@@ -101,9 +101,9 @@ func TestStoredMessageLimits(t *testing.T) {
 
 // A burst is buffered outside the bus, and none of its messages are lost.
 func TestQueuedInputIsLimited(t *testing.T) {
-	mesh, started := meshes(t, 1)[0], make(chan *server.Server, 1)
-	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.SendServer(started); o.Limit = 0 })
-	c, natsServer := connect(t, serve(t, mesh, "p")), <-started
+	router, started := routers(t, 1)[0], make(chan *server.Server, 1)
+	startBus(t, router, bus.DefaultName, t.TempDir(), staticAccounts("p"), func(o *bus.Options) { o.SendServer(started); o.Limit = 0 })
+	c, natsServer := connect(t, serve(t, router, "p")), <-started
 	js := jetStream(t, c)
 	stream := createStream(t, js, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}, Compression: jetstream.S2Compression})
 	const size, count = 128 << 10, 3 * bus.MaxQueuedBytes / (128 << 10)
@@ -136,14 +136,14 @@ func TestQueuedInputIsLimited(t *testing.T) {
 
 // The server does not buffer without limit for a bus that has stopped reading.
 func TestLinkBacklogIsLimited(t *testing.T) {
-	mesh := meshes(t, 1)[0]
+	router := routers(t, 1)[0]
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
-	serving.Go(func() { _ = mesh.ServeLinks(t.Context(), ln) })
+	serving.Go(func() { _ = router.ServeLinks(t.Context(), ln) })
 	link, err := new(net.Dialer).DialContext(t.Context(), "tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -154,6 +154,7 @@ func TestLinkBacklogIsLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = link.SetDeadline(time.Now().Add(time.Minute))
+	fmt.Fprintln(link, `{"account":"p","link":true}`)
 	fmt.Fprintf(link, "CONNECT {\"user\":%q,\"name\":\"stalled\"}\r\nLS+ s\r\nPING\r\n", key)
 	input := bufio.NewReader(link)
 	for line := ""; line != "PONG\r\n"; {
@@ -161,7 +162,7 @@ func TestLinkBacklogIsLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := connect(t, serve(t, mesh, "p"))
+	c := connect(t, serve(t, router, "p"))
 	const sent = bus.MaxInputBacklog + 48<<20 // more than socket buffers hold
 	for payload, i := make([]byte, 1<<20), 0; i < sent>>20; i++ {
 		if err := c.Publish("s", payload); err != nil {

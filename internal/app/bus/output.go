@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// maxLineBytes limits a line on a link. It keeps the line that the mesh derives from it below the 64 KiB at which a route closes.
+// maxLineBytes limits a line on a link. It keeps the line that a broker derives from it below the 64 KiB at which a link closes.
 const maxLineBytes = 2 * maxDefinitionBytes
 
 // errForged reports output that a bus would not send unless an app had manipulated it.
@@ -18,7 +18,7 @@ var errForged = errors.New("forged operation")
 //
 // The account can choose every byte of that output. It can pose as the upstream of a mirror, and the nats-server copies text from
 // an upstream into its protocol unchecked. The filter therefore passes only what the account could do as a client: publishing, and
-// subscribing within a limit. A second CONNECT in particular would reach the routes that all accounts share.
+// subscribing within a limit.
 type outputFilter struct {
 	// subscriptions holds the subject and queue group of each subscription. tokens is their total cost, and limit its maximum.
 	subscriptions map[string]bool
@@ -31,7 +31,7 @@ func newOutputFilter(q quota) *outputFilter {
 	return &outputFilter{subscriptions: map[string]bool{}, limit: 2 * maxDefinitionTokens * (q.streams + q.consumers)}
 }
 
-// check reports whether to pass f to the mesh. It returns errForged if the connection must end.
+// check reports whether to pass f to the broker. It returns errForged if the connection must end.
 func (o *outputFilter) check(f frame) (pass bool, err error) {
 	if bytes.IndexByte(f.raw, '\n') <= maxLineBytes {
 		switch f.verb {
@@ -48,7 +48,7 @@ func (o *outputFilter) check(f frame) (pass bool, err error) {
 func (o *outputFilter) count(f frame) (pass bool, err error) {
 	key := strings.TrimSuffix(strings.TrimPrefix(string(f.raw), f.verb+" "), "\r\n")
 	args := strings.Split(key, " ")
-	if slices.Contains(args, "") { // The mesh would compute another key.
+	if slices.Contains(args, "") { // The broker would compute another key.
 		return false, fmt.Errorf("%w %.100q", errForged, f.raw)
 	}
 	hasWeight := f.verb == "LS+" && len(args) == 3
@@ -63,7 +63,7 @@ func (o *outputFilter) count(f frame) (pass bool, err error) {
 	case f.verb == "LS-" && subscribed:
 		delete(o.subscriptions, key)
 		o.tokens -= cost
-	default: // The mesh counts each repetition, so the other servers would keep the subscription forever.
+	default: // The broker counts each repetition, so other buses would keep the subscription forever.
 		return hasWeight, nil
 	}
 	if o.tokens > o.limit {

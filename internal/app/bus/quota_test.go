@@ -14,9 +14,9 @@ import (
 )
 
 func TestDefinitionLimits(t *testing.T) {
-	mesh := meshes(t, 1)[0]
-	startBus(t, mesh, bus.DefaultName, t.TempDir(), staticAccounts("p", "q"))
-	p, q := connect(t, serve(t, mesh, "p")), connect(t, serve(t, mesh, "q"))
+	router := routers(t, 1)[0]
+	startBus(t, router, bus.DefaultName, t.TempDir(), staticAccounts("p", "q"))
+	p, q := connect(t, serve(t, router, "p")), connect(t, serve(t, router, "q"))
 	for _, c := range []*nats.Conn{p, q} {
 		eventually(t, "create a stream", func(ctx context.Context) error {
 			_, err := jetStream(t, c).CreateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s.>"}, AllowDirect: true})

@@ -12,7 +12,13 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 )
+
+// relayBuffer is the read buffer of a connection, and the maximum length of its CONNECT line.
+const relayBuffer = 32 << 10
+
+const lingerTimeout = 5 * time.Second
 
 var errNoConnect = errors.New("invalid NATS handshake: the first line is not a CONNECT message")
 
@@ -21,7 +27,7 @@ type connectOptions map[string]any
 
 // splice copies from upstream to the client while the send callback copies in the other direction.
 // When either direction or ctx ends, splice closes both connections and returns the callback's
-// error.
+// error. If upstream can be half-closed, it first gets lingerTimeout to read all input and to finish its output.
 func splice(ctx context.Context, client, upstream io.ReadWriteCloser, send func() error) error {
 	closeBoth := func() { _ = client.Close(); _ = upstream.Close() }
 	defer context.AfterFunc(ctx, closeBoth)()
@@ -32,7 +38,12 @@ func splice(ctx context.Context, client, upstream io.ReadWriteCloser, send func(
 		defer closeBoth()
 		_, _ = io.Copy(client, upstream)
 	})
-	if err := send(); !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.ErrClosedPipe) {
+	err := send()
+	if half, ok := upstream.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
+		defer time.AfterFunc(lingerTimeout, closeBoth).Stop()
+		receiving.Wait()
+	}
+	if !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.ErrClosedPipe) {
 		return err
 	}
 	return nil
@@ -76,19 +87,20 @@ func rewriteConnect(line []byte, rewrite func(connectOptions)) ([]byte, error) {
 // authenticated as the given account. The function keeps only the options that are known to be
 // harmless. Overwriting "user" would not be enough, because encoding/json also accepts other
 // spellings of that key.
-func (m *Mesh) asClient(accountKey string) func(connectOptions) {
+func (b *broker) asClient(accountKey string) func(connectOptions) {
 	harmless := []string{"verbose", "pedantic", "echo", "name", "lang", "version", "protocol", "headers", "no_responders"}
 	return func(o connectOptions) {
 		maps.DeleteFunc(o, func(name string, _ any) bool { return !slices.Contains(harmless, name) })
-		o["user"], o["pass"] = accountKey, password(m.secret, accountKey)
+		o["user"], o["pass"] = accountKey, password(b.secret, accountKey)
 	}
 }
 
-// asLeaf authenticates a bus's connection as whichever account the bus requests, because a bus
-// serves all accounts.
-func (m *Mesh) asLeaf(o connectOptions) {
-	accountKey, _ := o["user"].(string)
-	delete(o, "auth_token")
-	delete(o, "tls_required")
-	o["pass"] = password(m.secret, accountKey)
+// asLeaf is like asClient, for the CONNECT options of a bus. It keeps the user, so that a link fails if the bus's nats-server
+// meant it for another account.
+func (b *broker) asLeaf(accountKey string) func(connectOptions) {
+	return func(o connectOptions) {
+		delete(o, "auth_token")
+		delete(o, "tls_required")
+		o["pass"] = password(b.secret, accountKey)
+	}
 }

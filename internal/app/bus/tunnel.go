@@ -2,98 +2,74 @@ package bus
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"sync"
 	"time"
 )
 
-// A route between two nats-servers carries the messages of every account. A confined server must
-// not see all of those messages, so it has no route and no nats-server. Instead, it tunnels each
-// container's connections to a voter. The voter looks up the container's account in its own catalog
-// (docs/decisions/0069).
+// This file carries a NATS connection to a broker on another server. Each connection has its own tunnel, so that a stalled
+// connection delays no other.
 
-// ALPN identifies the tunnel on the data port. The client sends an instance ID and a newline; the
-// NATS client protocol follows.
-const ALPN = "argon-nats/1"
+// ALPN identifies a tunnel on the data port. A header names the Client, and the NATS protocol follows.
+const ALPN = "argon-nats/2"
 
 const (
-	maxInstanceID = 64
-	headerTimeout = 10 * time.Second
+	maxHeaderBytes = 512
+	headerTimeout  = 10 * time.Second
 )
 
-// AccountLookup returns an instance's NATS account if the instance is assigned to the server at the
-// other end of a tunnel, and "" otherwise. The returned channel is closed when the result may have
-// changed.
-type AccountLookup func(ctx context.Context, instanceID string) (account string, changed <-chan struct{})
+// Authorizer reports whether this server may serve a client for the server at the other end of a tunnel. The returned channel
+// is closed when the result may have changed.
+type Authorizer func(context.Context, Client) (allowed bool, changed <-chan struct{})
 
-// forward tunnels a container's connection to a voter.
-func (m *Mesh) forward(ctx context.Context, conn net.Conn, instanceID string) error {
-	voter, err := m.DialVoter(ctx)
+func (r *Router) openTunnel(ctx context.Context, serverID string, client Client) (net.Conn, error) {
+	tunnel, err := r.o.Dial(ctx, serverID)
 	if err != nil {
-		return m.unavailable(ctx, fmt.Errorf("open a NATS tunnel to a voter: %w", err))
+		return nil, err
 	}
-	return splice(ctx, conn, voter, func() error {
-		if _, err := io.WriteString(voter, instanceID+"\n"); err != nil {
-			return err
-		}
-		_, err := io.Copy(voter, conn)
-		return err
-	})
+	if err := writeHeader(tunnel, client); err != nil {
+		return nil, errors.Join(err, tunnel.Close())
+	}
+	return tunnel, nil
 }
 
-// ServeTunnel serves one tunnel from a confined server and closes it. The tunnel ends when the
-// instance is no longer assigned to that server, or has moved to another account.
-func (m *Mesh) ServeTunnel(ctx context.Context, conn net.Conn, lookup AccountLookup) error {
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+// ServeTunnel serves one tunnel from another server for as long as it is authorized, and closes it.
+func (r *Router) ServeTunnel(ctx context.Context, conn net.Conn, authorize Authorizer) error {
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	instanceID, err := readInstanceID(conn)
+	client, err := readHeader(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("read NATS tunnel header: %w", err)
+		return err
 	}
-	account, changed := lookup(ctx, instanceID)
-	if account == "" {
-		return refuse(conn, fmt.Errorf("instance %q is not assigned to this server, so its NATS connection is refused", instanceID))
+	if allowed, _ := authorize(ctx, client); !allowed {
+		return refuse(conn, errors.New("this server does not serve the NATS account for the server of the instance"))
 	}
-	watching.Go(func() {
-		defer cancel()
-		for current := account; current == account; current, changed = lookup(ctx, instanceID) {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
-	u, release, err := m.usage.admit(instanceID)
-	if err != nil {
-		return refuse(conn, err)
-	}
-	defer release()
-	return m.connect(ctx, conn, account, u)
+	ctx, stop := while(ctx, func(ctx context.Context) (bool, <-chan struct{}) { return authorize(ctx, client) })
+	defer stop()
+	return r.connect(ctx, conn, client)
 }
 
-// readInstanceID reads the header of a tunnel, and nothing after it.
-func readInstanceID(conn net.Conn) (string, error) {
-	if err := conn.SetReadDeadline(time.Now().Add(headerTimeout)); err != nil {
-		return "", err
-	}
-	var id []byte
-	for b := make([]byte, 1); len(id) <= maxInstanceID; id = append(id, b[0]) {
+// writeHeader sends a Client as a line of JSON.
+func writeHeader(to io.Writer, client Client) error { return json.NewEncoder(to).Encode(client) }
+
+// readHeader reads the output of writeHeader, and nothing after it.
+func readHeader(ctx context.Context, conn net.Conn) (client Client, err error) {
+	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	var line []byte
+	for b := make([]byte, 1); len(line) < maxHeaderBytes; line = append(line, b[0]) {
 		if _, err := io.ReadFull(conn, b); err != nil {
-			return "", err
+			return client, fmt.Errorf("read the header of a NATS connection: %w", err)
 		}
 		if b[0] == '\n' {
-			return string(id), conn.SetReadDeadline(time.Time{})
+			err := json.Unmarshal(line, &client)
+			return client, err
 		}
 	}
-	return "", errors.New("instance ID is too long")
+	return client, errors.New("the header of a NATS connection is too long")
 }
 
 // refuse reports err to a NATS client and returns it.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/host/sandbox"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/conversion"
 )
@@ -34,7 +35,7 @@ type Uploads struct{ Converter conversion.Runner }
 
 // ConvertCompose is like the function [Convert], but can read only the files in the request. It requires root.
 func (u Uploads) ConvertCompose(ctx context.Context, req *argonv1.ConvertComposeRequest) (*argonv1.ConvertComposeResponse, error) {
-	if !conversion.Confined() {
+	if !sandbox.CanIsolate() {
 		return nil, resource.Errorf(resource.ReasonUnsuitable, "convert Compose project: the server does not run as root with CAP_SYS_ADMIN")
 	}
 	if err := checkUpload(req); err != nil {
@@ -59,7 +60,7 @@ func checkUpload(req *argonv1.ConvertComposeRequest) error {
 
 // RunHelper converts one project with [conversion.Serve], and returns the exit status.
 func RunHelper(ctx context.Context, in io.Reader, out io.Writer) int {
-	if !conversion.Confined() {
+	if !sandbox.CanIsolate() {
 		return 1 // The upload would be written to the host's file system.
 	}
 	req := &argonv1.ConvertComposeRequest{}

@@ -196,15 +196,6 @@ func (c *Credentials) UnconfinedClientTLS() *tls.Config {
 	return config
 }
 
-// PeerTLS returns a TLS configuration for both ends of a connection. Each end accepts any server
-// that is not confined.
-func (c *Credentials) PeerTLS() *tls.Config {
-	config := c.UnconfinedClientTLS()
-	config.ClientAuth = tls.RequireAndVerifyClientCert
-	c.useCurrentBundle(config)
-	return config
-}
-
 // Confined reports whether this server is confined according to either its certificate or its
 // catalog record.
 func (c *Credentials) Confined() bool {

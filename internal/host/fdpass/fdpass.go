@@ -23,6 +23,34 @@ type Message struct {
 	Truncated bool
 }
 
+// Pair creates a pair of connected sockets of a type such as unix.SOCK_STREAM. It returns the caller's end, and a file that the
+// caller passes to another process and then closes.
+func Pair(socketType int) (ours *net.UnixConn, theirs *os.File, err error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, socketType|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("create socket pair: %w", err)
+	}
+	theirs = os.NewFile(uintptr(fds[1]), "socket pair")
+	if ours, err = Conn(os.NewFile(uintptr(fds[0]), "socket pair")); err != nil {
+		return nil, nil, errors.Join(err, theirs.Close())
+	}
+	return ours, theirs, nil
+}
+
+// Conn converts a Unix socket to a connection, and closes the file.
+func Conn(socket *os.File) (*net.UnixConn, error) {
+	defer socket.Close()
+	conn, err := net.FileConn(socket)
+	if err != nil {
+		return nil, fmt.Errorf("open %s: %w", socket.Name(), err)
+	}
+	unixConn, ok := conn.(*net.UnixConn)
+	if !ok {
+		return nil, errors.Join(fmt.Errorf("%s is not a Unix socket", socket.Name()), conn.Close())
+	}
+	return unixConn, nil
+}
+
 // Send writes data with the descriptors attached and returns the number of bytes written. On a
 // stream socket the write may be short; the descriptors arrive with the first byte.
 func Send(conn *net.UnixConn, data []byte, fds ...int) (int, error) {

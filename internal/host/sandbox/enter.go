@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serviceNice keeps a flood of requests from delaying the daemon's lease renewals.
-const serviceNice = 5
+// ServiceNice is the nice value of a process that serves tenants. It keeps a flood of requests from delaying the daemon's lease renewals.
+const ServiceNice = 5
 
 // Enter makes the calling process, which must be root, unprivileged for good. It is for a service of the supervisor that
 // needs the host's network. The process keeps its open files, and gets dir as a writable working directory.
@@ -24,7 +24,7 @@ func Enter(dir string) error {
 		func() error { return os.Chown(dir, serviceUser, serviceUser) },
 		func() error { return os.Chdir(dir) },
 		func() error { return os.WriteFile("/proc/self/oom_score_adj", []byte("500"), 0) },
-		func() error { return onAllThreads(unix.SYS_SETPRIORITY, unix.PRIO_PROCESS, 0, serviceNice) },
+		func() error { return onAllThreads(unix.SYS_SETPRIORITY, unix.PRIO_PROCESS, 0, ServiceNice) },
 		func() error { return onAllThreads(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0) },
 		func() error { return syscall.Setgroups(nil) },
 		func() error { return syscall.Setgid(serviceUser) },

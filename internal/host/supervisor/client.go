@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
@@ -54,7 +55,7 @@ func Connect(ctx context.Context) (*Client, error) {
 	// Child processes must inherit neither the variable nor the descriptor.
 	_ = os.Unsetenv(fdEnv)
 	unix.CloseOnExec(fd)
-	nc, err := connOf(fd)
+	nc, err := fdpass.Conn(os.NewFile(uintptr(fd), "supervisor connection"))
 	if err != nil {
 		return nil, err
 	}

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 // While the daemon is down, connections to a socket in the supervisor's fd store wait for the next
@@ -57,7 +60,7 @@ func TestConnectionReset(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nc, err := connOf(fds[0])
+	nc, err := fdpass.Conn(os.NewFile(uintptr(fds[0]), "daemon"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
@@ -387,7 +388,7 @@ func TestKillRacesWithStart(t *testing.T) {
 	if err := g.extend(boottime.Now() + time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	ours, theirs, err := socketPair()
+	ours, theirs, err := fdpass.Pair(unix.SOCK_STREAM)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"os"
 	"os/exec"
 	"strconv"
@@ -19,6 +18,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 	"github.com/argon-cluster/argon/internal/host/boottime"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
@@ -227,7 +227,7 @@ func (g *supervisor) runDaemonUntilRestart(ctx context.Context) (restartRequeste
 
 // runDaemon runs a daemon until it exits or ctx is done.
 func (g *supervisor) runDaemon(ctx context.Context) error {
-	ours, theirs, err := socketPair()
+	ours, theirs, err := fdpass.Pair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
 	}
@@ -310,34 +310,4 @@ func stopWhenDone(ctx context.Context, p *os.Process, machines time.Duration, en
 		_ = p.Kill()
 	case <-ended:
 	}
-}
-
-// socketPair creates a connection and returns the supervisor's end and the end that the daemon
-// inherits.
-func socketPair() (*net.UnixConn, *os.File, error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("create daemon socket pair: %w", err)
-	}
-	theirs := os.NewFile(uintptr(fds[1]), "supervisor connection")
-	ours, err := connOf(fds[0])
-	if err != nil {
-		return nil, nil, errors.Join(err, theirs.Close())
-	}
-	return ours, theirs, nil
-}
-
-// connOf converts a socket descriptor to a connection and takes ownership of it.
-func connOf(fd int) (*net.UnixConn, error) {
-	f := os.NewFile(uintptr(fd), "supervisor connection")
-	defer f.Close()
-	nc, err := net.FileConn(f)
-	if err != nil {
-		return nil, fmt.Errorf("open supervisor connection: %w", err)
-	}
-	unixConn, ok := nc.(*net.UnixConn)
-	if !ok {
-		return nil, errors.Join(errors.New("supervisor connection is not a Unix socket"), nc.Close())
-	}
-	return unixConn, nil
 }

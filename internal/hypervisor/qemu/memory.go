@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 )
@@ -247,21 +248,15 @@ const protectTimeout = time.Minute
 
 // openStream creates a socket pair, passes one end to QEMU and returns the other.
 func (s *saver) openStream(ctx context.Context) (*net.UnixConn, error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	conn, theirs, err := fdpass.Pair(unix.SOCK_STREAM)
 	if err != nil {
 		return nil, fmt.Errorf("create memory stream: %w", err)
 	}
-	theirs, mine := os.NewFile(uintptr(fds[0]), memoryStream), os.NewFile(uintptr(fds[1]), memoryStream)
 	defer theirs.Close()
-	defer mine.Close()
-	conn, err := net.FileConn(mine)
-	if err != nil {
-		return nil, fmt.Errorf("create memory stream: %w", err)
-	}
 	if err := s.monitor.passFD(ctx, theirs, memoryStream); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return conn.(*net.UnixConn), nil
+	return conn, nil
 }
 
 // Restore implements hypervisor.Restorer. It reads the saved state to EOF, which confirms that the

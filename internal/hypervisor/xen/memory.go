@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/host/splice"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen/shim"
@@ -47,15 +48,9 @@ func (g *guest) Send(ctx context.Context, conns []net.Conn, progress func(hyperv
 
 // relay takes over a connection, and returns a socket that forwards to it.
 func (h *Hypervisor) relay(remote net.Conn) (*os.File, error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	local, theirs, err := fdpass.Pair(unix.SOCK_STREAM)
 	if err != nil {
 		return nil, errors.Join(err, remote.Close())
-	}
-	ours, theirs := os.NewFile(uintptr(fds[0]), "migration"), os.NewFile(uintptr(fds[1]), "migration")
-	defer ours.Close()
-	local, err := net.FileConn(ours)
-	if err != nil {
-		return nil, errors.Join(err, theirs.Close(), remote.Close())
 	}
 	h.wg.Go(func() { splice.Join(h.ctx, local, remote) })
 	return theirs, nil

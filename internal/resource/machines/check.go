@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
-	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
@@ -138,8 +137,6 @@ func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 		return "the app etcd"
 	case layout.RelayPort:
 		return "routes"
-	case bus.Port:
-		return "app messaging"
 	}
 	return ""
 }

@@ -2,6 +2,7 @@ package appplan
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -22,5 +23,36 @@ func TestProjectDoesNotInheritTheAccountsOfItsNamesake(t *testing.T) {
 			t.Errorf("the %s project has the account %q; earlier: %q; on the bus: %q", id, got, seen, Accounts(st))
 		}
 		seen = append(seen, got)
+	}
+}
+
+func TestBrokerServer(t *testing.T) {
+	st := catalog.NewState()
+	for _, id := range []string{"a", "b", "witness", "worker"} {
+		s := &argonv1.Server{Meta: &argonv1.Meta{Id: id}, Witness: id == "witness"}
+		if id != "worker" {
+			s.VoterRole = argonv1.VoterRole_VOTER_ROLE_VOTER
+		}
+		st.Servers.Put(id, s)
+		st.Leases.Put(id, &argonv1.Lease{})
+	}
+	for _, step := range []struct {
+		failed string
+		want   []string
+	}{
+		{"", []string{"a", "b"}},
+		{"a", []string{"b"}},
+		{"b", []string{"witness"}},
+		{"witness", []string{"a", "b"}}, // Workloads may run without leases while high availability is paused.
+	} {
+		st.Leases.Delete(step.failed)
+		var used []string
+		for project := range 100 {
+			used = append(used, BrokerServer(st, strconv.Itoa(project)))
+		}
+		slices.Sort(used)
+		if used = slices.Compact(used); !slices.Equal(used, step.want) {
+			t.Errorf("after %q failed, the brokers are on %v, want %v", step.failed, used, step.want)
+		}
 	}
 }

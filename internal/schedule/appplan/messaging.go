@@ -1,12 +1,36 @@
 package appplan
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 )
+
+// BrokerServer returns the ID of the server that runs the message broker of a project (see State.ProjectIdentity). It is a voter,
+// because every server's view has the voters and their leases. Each project ranks the voters in its own order (rendezvous
+// hashing; Thaler and Ravishankar, 1998), so a broker moves only if its own voter comes or goes.
+func BrokerServer(st *catalog.State, projectIdentity string) (serverID string) {
+	var best uint64
+	for _, s := range st.Voters() {
+		id := s.GetMeta().GetId()
+		sum := sha256.Sum256([]byte(projectIdentity + id))
+		score := uint64(binary.BigEndian.Uint32(sum[:]))
+		if st.Leases.Has(id) {
+			score += 2 << 32
+		}
+		if !s.GetWitness() {
+			score += 1 << 32
+		}
+		if score >= best {
+			best, serverID = score, id
+		}
+	}
+	return serverID
+}
 
 // AccountOn returns the NATS account of the given app instance. It returns "" if the ID is not that
 // of an instance assigned to the given server.

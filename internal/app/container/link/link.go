@@ -33,26 +33,14 @@ type Conn struct{ *net.UnixConn }
 // Pair creates a connection to a child process that is about to start. It returns the caller's end
 // and a file for the child's end. The caller passes the file to the child and then closes it.
 func Pair() (ours Conn, theirs *os.File, err error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return ours, nil, fmt.Errorf("create socket pair: %w", err)
-	}
-	theirs = os.NewFile(uintptr(fds[1]), "link")
-	if ours, err = Inherited(uintptr(fds[0])); err != nil {
-		return ours, nil, errors.Join(err, theirs.Close())
-	}
-	return ours, theirs, nil
+	ours.UnixConn, theirs, err = fdpass.Pair(unix.SOCK_SEQPACKET)
+	return ours, theirs, err
 }
 
 // Inherited returns the connection that this process inherited as fd.
 func Inherited(fd uintptr) (Conn, error) {
-	f := os.NewFile(fd, "link")
-	defer f.Close()
-	c, err := net.FileConn(f)
-	if err != nil {
-		return Conn{}, fmt.Errorf("open inherited connection: %w", err)
-	}
-	return Conn{c.(*net.UnixConn)}, nil
+	c, err := fdpass.Conn(os.NewFile(fd, "inherited connection"))
+	return Conn{c}, err
 }
 
 // File returns an in-memory file with a JSON payload that is secret or too large for a message. The
