@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -268,9 +269,28 @@ func (b *backend) send(x *exchange, req *http.Request) (res *http.Response, sent
 		_ = body.Close() // The transport may not have closed it yet.
 		return nil, !errors.Is(err, errDial) || body.state.Load() == bodyInUse, err
 	}
+	if x.stream != nil {
+		res.Body = closeWith(ctx, res.Body)
+	}
 	x.unwatch = context.AfterFunc(b.removed, func() { time.AfterFunc(removalGrace, x.cancel) })
 	return res, true, nil
 }
+
+// closeWith closes the body of an HTTP/2 response when ctx ends. The transport does not notice a canceled context while the
+// request's body waits for the backend's flow control window, and would keep the call and its buffer.
+func closeWith(ctx context.Context, body io.ReadCloser) io.ReadCloser {
+	b := closeOnceBody{body, sync.OnceValue(body.Close)} // Each call would credit the unread data to the connection's window.
+	context.AfterFunc(ctx, func() { _ = b.Close() })
+	return b
+}
+
+type closeOnceBody struct {
+	io.Reader
+
+	close func() error
+}
+
+func (b closeOnceBody) Close() error { return b.close() }
 
 // attemptBody keeps a request's body available for the next attempt, unless this attempt has read from it.
 type attemptBody struct {

@@ -134,7 +134,7 @@ func (p *Proxy) serveSecure(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusRequestURITooLong)
 		return
 	}
-	if len(r.Header) > maxHeaderFields {
+	if len(r.Header) > maxHeaderFields || len(r.Trailer) > h2conn.MaxTrailers {
 		w.WriteHeader(http.StatusRequestHeaderFieldsTooLarge)
 		return
 	}

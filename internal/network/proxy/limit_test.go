@@ -1,21 +1,26 @@
 package proxy
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/net/http2"
 
 	"github.com/argon-cluster/argon/internal/host/fairshare"
 	"github.com/argon-cluster/argon/internal/network"
@@ -76,6 +81,46 @@ func TestHeaderFieldsAreLimited(t *testing.T) {
 		header = append(header, fmt.Sprint("F", i), "x")
 	}
 	w.expect("431", "GET", "/", nil, header...)
+
+	conn := tls.Client(must(w.dial(t.Context(), "", "")), w.clientTLS())
+	defer conn.Close()
+	fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: %s\r\nTransfer-Encoding: chunked\r\nTrailer: %s\r\n\r\n0\r\n\r\n", testHost, strings.Join(header, ","))
+	if status, _ := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(status, "431") {
+		t.Errorf("a request that announces too many trailers got %q", status)
+	}
+}
+
+// The transport does not notice a cancellation while it waits for the flow control window of a backend that has responded.
+func TestCanceledCallEndsWithoutAWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		defer far.Close()
+		go func() {
+			_, _ = io.CopyN(io.Discard, far, int64(len(http2.ClientPreface)))
+			frames := http2.NewFramer(far, far)
+			for f, err := frames.ReadFrame(); err == nil; f, err = frames.ReadFrame() {
+				if f.Header().Type == http2.FrameHeaders {
+					const statusOK = 0x88 // RFC 7541, appendix A
+					_ = frames.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+					_, _ = frames.ReadFrame() // the acknowledgement
+					_ = frames.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{statusOK}, EndHeaders: true})
+				}
+			}
+		}()
+		b := newBackend(Backend{}, newDialer(func(context.Context, Backend) (net.Conn, error) { return near, nil }), make(dialSlots, 1))
+		ctx, cancel := context.WithCancel(withExchange(t.Context()))
+		body, client := io.Pipe()
+		exchangeOf(ctx).stream = body
+		res, _, err := b.send(exchangeOf(ctx), must(http.NewRequestWithContext(ctx, http.MethodPost, "http://backend", body)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		_, _ = client.Write([]byte{0})
+		synctest.Wait()
+		cancel()
+		_, _ = io.ReadAll(res.Body) // The test fails with a deadlock if this does not return.
+	})
 }
 
 func TestMemoryIsTakenFromABackendThatDoesNotRead(t *testing.T) {
