@@ -232,3 +232,16 @@ func TestOperatorCannotRevertToCheckpoint(t *testing.T) {
 	w.addRunningMachine("shop")
 	w.member("operator", authz.Operator, "shop").fails("editor role", "ResumeMachine", `{"name": "web", "checkpoint": "c"}`)
 }
+
+// A client can stall the stream, and the daemon then keeps the whole picture.
+func TestScreenshotCountsTowardTheBudget(t *testing.T) {
+	w := newTenants(t)
+	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"},
+	}))
+	operator := w.member("operator", authz.Operator, "default")
+	w.api.requestMemory.Acquire("operator", memoryBudget-minCallCost, memoryBudget)
+	operator.fails("too many of your requests", "Screenshot", `{"name": "web"}`)
+	w.api.requestMemory.Release("operator", 4*minCallCost)
+	operator.ok("Screenshot", `{"name": "web"}`)
+}
