@@ -21,6 +21,8 @@ const freezeLimit = 30 * time.Second
 // errFreezeEnded reports that a guest was thawed before the caller released the freeze.
 var errFreezeEnded = errors.New("guest file system freeze ended early")
 
+var errFreezeBusy = errors.New("timed out waiting for other freezes of the guest's file systems")
+
 // Freezer serializes the file system freezes of each guest on this server. Freezes do not nest, so
 // if two overlapped, the first thaw would end both. A Freezer is safe for concurrent use.
 type Freezer struct {
@@ -35,7 +37,11 @@ func NewFreezer() *Freezer {
 	return &Freezer{Limit: freezeLimit, held: map[string]chan struct{}{}}
 }
 
+// lock waits until no other freeze of a guest is in progress. It waits no longer than one freeze can last, because the machine's
+// operators could otherwise keep a backup, and its job slot, waiting forever.
 func (fr *Freezer) lock(ctx context.Context, machineID string) (unlock func(), err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, fr.Limit, errFreezeBusy)
+	defer cancel()
 	for {
 		fr.mu.Lock()
 		busy := fr.held[machineID]
@@ -54,7 +60,7 @@ func (fr *Freezer) lock(ctx context.Context, machineID string) (unlock func(), e
 		select {
 		case <-busy:
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, context.Cause(ctx)
 		}
 	}
 }
