@@ -2184,8 +2184,8 @@ components:
           type: array
         bus:
           description: |-
-            The container is a bus, which stores the messages of all apps. It runs Argon's own executable and
-            has no image. To create one, give the size of its volume and leave the other fields unset.
+            The container is a bus, which stores the messages of its project's apps. It runs Argon's own executable
+            and has no image. To create one, give the size of its volume and leave the other fields unset.
           type: boolean
         capabilities:
           description: |-

@@ -36,6 +36,7 @@ func toMembers(networkID string) string          { return "members/" + networkID
 func toMAC(mac string) string                    { return "mac/" + mac }
 func toAddress(networkID, address string) string { return "address/" + networkID + "/" + address }
 func toStartOrder(project string) string         { return "start-order/" + project }
+func toApps(project string) string               { return "apps/" + project }
 func toPort(port uint32) string                  { return "port/" + strconv.FormatUint(uint64(port), 10) }
 
 // Most index keys identify another record that the indexed record refers to. These keys instead
@@ -51,7 +52,6 @@ const (
 	published      = "published"
 	linkEtcdMember = "seated"
 	ofNIC          = "of-card"
-	anyApp         = "app" // every app has this link, whereas the links above are conditional
 	anyStore       = "store"
 	anyRoute       = "route" // routes and domains
 )
@@ -209,7 +209,9 @@ func floatingIPLinks(a *catalogv1.FloatingIP) []string {
 }
 
 func appLinks(app *catalogv1.App) []string {
-	links := []string{anyApp, nameLink(app.GetMeta()), toImage(app.GetSpec().GetTemplate().GetContainer().GetImageId())}
+	links := []string{
+		toApps(app.GetMeta().GetProject()), nameLink(app.GetMeta()), toImage(app.GetSpec().GetTemplate().GetContainer().GetImageId()),
+	}
 	for _, id := range RevisionImages(app) {
 		links = append(links, toRevisionImage(id))
 	}

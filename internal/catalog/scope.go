@@ -149,11 +149,11 @@ func (c serverScope) machine(m *catalogv1.Machine) {
 	for _, volumeID := range m.GetSpec().GetVolumeIds() {
 		c.volume(volumeID)
 	}
-	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app
-		c.links[anyApp] = struct{}{}
-		for id, app := range c.st.Apps.All() {
-			c.add(KindApp, id)
-			c.projectOf(app)
+	if m.GetSpec().GetContainer().GetBus() { // a bus has an account for every app of its project
+		link := toApps(m.GetMeta().GetProject())
+		c.links[link] = struct{}{}
+		for app := range c.st.Apps.Linked(link) {
+			c.add(KindApp, app.GetMeta().GetId())
 		}
 	}
 	if m.GetSpec().GetContainer().GetExport() != nil {

@@ -375,8 +375,8 @@ func BenchmarkPart(b *testing.B) {
 	}
 }
 
-// A server that runs a bus receives the records of all apps, including new ones. Other servers do
-// not.
+// A server that runs a bus receives the records of its project's apps, including new ones. Other
+// servers do not.
 func TestBusNeedsApps(t *testing.T) {
 	st := NewState()
 	st.Machines.Put("b", &catalogv1.Machine{
@@ -384,10 +384,15 @@ func TestBusNeedsApps(t *testing.T) {
 		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &catalogv1.Assignment{ServerId: "s1"},
 	})
 	st.Apps.Put("web", &catalogv1.App{Meta: &argonv1.Meta{Id: "web", Name: "web"}})
+	st.Apps.Put("foreign", &catalogv1.App{Meta: &argonv1.Meta{Id: "foreign", Name: "web", Project: "corp"}})
+	st = st.Relink()
 	next := st.Clone()
 	next.Apps.Put("new", &catalogv1.App{Meta: &argonv1.Meta{Id: "new", Name: "new"}})
 	for server, want := range map[string]bool{"s1": true, "s2": false} {
 		near := computeScope(st, server, nil)
+		if near.extent(Ref{KindApp, "foreign"}, st.Apps.Get("foreign")) != extentNone {
+			t.Errorf("%s receives an app of another project", server)
+		}
 		if has := near.extent(Ref{KindApp, "web"}, st.Apps.Get("web")) == extentFull; has != want {
 			t.Errorf("%s receives an app: %v", server, has)
 		}
@@ -407,7 +412,7 @@ func TestAppsBringTheirProject(t *testing.T) {
 		Meta: meta("web-1"), InstanceOf: &argonv1.InstanceOf{AppId: "web"}, Assignment: &catalogv1.Assignment{ServerId: "s1"},
 	})
 	st.Machines.Put("b", &catalogv1.Machine{
-		Meta: &argonv1.Meta{Id: "b"}, Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
+		Meta: meta("b"), Spec: &argonv1.MachineSpec{Container: &argonv1.Container{Bus: true}},
 		InstanceOf: &argonv1.InstanceOf{AppId: "bus"}, Assignment: &catalogv1.Assignment{ServerId: "s2"},
 	})
 	for server, want := range map[string]extent{"s1": extentFull, "s2": extentFull, "s3": extentNone} {

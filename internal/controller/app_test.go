@@ -528,7 +528,7 @@ func TestBusVolumeAvoidsConfinedServers(t *testing.T) {
 	}
 }
 
-// A bus's volume outlives the bus, and still holds the messages of all projects.
+// A bus's volume outlives the bus, and still holds the messages of all apps.
 func TestBusVolumeStaysReserved(t *testing.T) {
 	app := webApp()
 	app.Spec.Instances = new(uint32(1))

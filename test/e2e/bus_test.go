@@ -14,7 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/prometheus/procfs"
+	"google.golang.org/protobuf/encoding/protojson"
 
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
 	"github.com/argon-cluster/argon/test/harness"
@@ -127,6 +129,27 @@ func TestBroker(t *testing.T) {
 	t.Logf("messaging was unavailable for %v", time.Since(began).Round(time.Millisecond))
 }
 
+// TestBusServesOneProject checks that a project's apps reach its own bus, and not that of another project.
+func TestBusServesOneProject(t *testing.T) {
+	t.Parallel()
+	c := harness.Up(t, devcluster.Options{Servers: 1, Netns: true})
+	s := c.S(1)
+	c.Argon(s, "app", "run", "stranger", harness.Program(t))
+	c.Argon(s, "project", "create", "shop")
+	c.Argon(s, "--project", "shop", "app", "run", "web", harness.Program(t))
+	c.Argon(s, "--project", "shop", "bus", "create", "--size", "1GiB", "--replicas", "1")
+	var web argonv1.App
+	must(t, protojson.Unmarshal([]byte(c.Argon(s, "--project", "shop", "app", "show", "web", "-o", "json")), &web))
+	member := dialNATS(t, s, web.GetStatus().GetInstances()[0].GetMeta().GetId())
+	c.Eventually("the bus responds in its project", func() bool {
+		_, err := member.Request("$JS.API.INFO", nil, time.Second)
+		return err == nil
+	})
+	if _, err := natsOf(t, c, s, "stranger").Request("$JS.API.INFO", nil, time.Minute); !errors.Is(err, nats.ErrNoResponders) {
+		t.Errorf("request from another project: got %v, want ErrNoResponders", err)
+	}
+}
+
 // findBroker returns the server and the process ID of a cluster's only broker.
 func findBroker(t *testing.T, c *harness.Cluster) (host *devcluster.Server, pid int) {
 	t.Helper()
@@ -153,15 +176,20 @@ func natsOf(t *testing.T, c *harness.Cluster, s *devcluster.Server, app string) 
 	must(t, err)
 	for _, m := range v.GetStatus().GetInstances() {
 		if m.GetStatus().GetServerName() == s.Name {
-			socket := harness.InstanceSocket(s, m.GetMeta().GetId(), bus.SocketName)
-			conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
-			must(t, err)
-			t.Cleanup(conn.Close)
-			return conn
+			return dialNATS(t, s, m.GetMeta().GetId())
 		}
 	}
 	t.Fatalf("app %s has no instance on %s", app, s.Name)
 	return nil
+}
+
+func dialNATS(t *testing.T, s *devcluster.Server, instanceID string) *nats.Conn {
+	t.Helper()
+	socket := harness.InstanceSocket(s, instanceID, bus.SocketName)
+	conn, err := nats.Connect("nats://argon", nats.SetCustomDialer(socketDialer(socket)), nats.MaxReconnects(-1))
+	must(t, err)
+	t.Cleanup(conn.Close)
+	return conn
 }
 
 // jetStreamOf is like natsOf for JetStream. It returns once the bus has linked the app's account.

@@ -1090,7 +1090,7 @@ const file_argon_v1_app_service_proto_rawDesc = "" +
 	"\tExecInApp\x12\x1a.argon.v1.ExecInAppRequest\x1a\x1b.argon.v1.ExecInAppResponse\"\x11\x8a\xb5\x18\r\n" +
 	"\x03app\x10\x04\x18\x018\x01@\x03(\x010\x01\x12W\n" +
 	"\tCreateBus\x12\x1a.argon.v1.CreateBusRequest\x1a\x1b.argon.v1.CreateBusResponse\"\x11\x8a\xb5\x18\r\n" +
-	"\x03app\x10\x06\x18\x018\x02@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
+	"\x03app\x10\x06\x18\x018\x03@\x04B5Z3github.com/argon-cluster/argon/api/argon/v1;argonv1b\x06proto3"
 
 var (
 	file_argon_v1_app_service_proto_rawDescOnce sync.Once

@@ -3082,8 +3082,8 @@ type Container struct {
 	// The name of the app whose messaging group (NATS account and streams) this app joins. That app
 	// must list this one in AppSpec.allow_messaging. If empty, the app has its own group.
 	MessagingGroup string `protobuf:"bytes,13,opt,name=messaging_group,json=messagingGroup,proto3" json:"messaging_group,omitempty"`
-	// The container is a bus, which stores the messages of all apps. It runs Argon's own executable and
-	// has no image. To create one, give the size of its volume and leave the other fields unset.
+	// The container is a bus, which stores the messages of its project's apps. It runs Argon's own executable
+	// and has no image. To create one, give the size of its volume and leave the other fields unset.
 	Bus bool `protobuf:"varint,14,opt,name=bus,proto3" json:"bus,omitempty"`
 	// If set, the container is the file server of a share. Only a share can set this field.
 	Export *ShareExport `protobuf:"bytes,15,opt,name=export,proto3" json:"export,omitempty"`

@@ -18,14 +18,18 @@ import (
 // This file provides the extra services that only the bus app gets.
 
 // addBusServices mounts the Argon binary into the bus's container, and adds the sockets through
-// which the bus serves the NATS accounts of all apps.
-func (s *Services) addBusServices(to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error) error {
+// which the bus serves the NATS accounts of its project.
+func (s *Services) addBusServices(
+	to *containerdriver.Service, sockets map[string]func(context.Context, net.Listener) error, project string,
+) error {
 	if err := mountArgon(to, bus.BinaryPath); err != nil {
 		return err
 	}
 	to.Ports[bus.LinkPort] = bus.LinkName
-	sockets[bus.LinkName] = s.messages.ServeLinks
-	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, s.accounts) }
+	identity := s.o.View.State().ProjectIdentity(project)
+	follow := func(ctx context.Context) iter.Seq[[]string] { return s.accounts(ctx, project) }
+	sockets[bus.LinkName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeLinks(ctx, l, identity) }
+	sockets[bus.AccountsName] = func(ctx context.Context, l net.Listener) error { return s.messages.ServeAccounts(ctx, l, follow) }
 	return nil
 }
 
@@ -39,8 +43,8 @@ func mountArgon(to *containerdriver.Service, path string) error {
 	return nil
 }
 
-// accounts yields the list of NATS accounts, and yields it again whenever it changes.
-func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
+// accounts yields the list of a project's NATS accounts, and yields it again whenever it changes.
+func (s *Services) accounts(ctx context.Context, project string) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		feed := s.o.View.Feed()
 		defer feed.Close()
@@ -48,7 +52,7 @@ func (s *Services) accounts(ctx context.Context) iter.Seq[[]string] {
 			changed := s.o.View.Changed()
 			st, changes := feed.Take()
 			if affectsApps(changes) {
-				list := appplan.Accounts(st)
+				list := appplan.Accounts(st, project)
 				if !slices.Equal(list, last) && !yield(list) {
 					return
 				}

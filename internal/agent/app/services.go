@@ -83,7 +83,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 		service.Ports[apiLocalPort], sockets[apiSocket] = apiSocket, s.serveAPITunnels
 	}
 	if c.GetSpec().GetContainer().GetBus() {
-		if err := s.addBusServices(&service, sockets); err != nil {
+		if err := s.addBusServices(&service, sockets, c.GetMeta().GetProject()); err != nil {
 			return containerdriver.Service{}, err
 		}
 	}

@@ -57,8 +57,8 @@ type Options struct {
 	adjust func(*bus)
 }
 
-// bus stores the messages of all accounts. It is a nats-server with JetStream. For each account, it
-// has one leaf node connection to the account's broker.
+// bus stores the messages of one project's accounts. It is a nats-server with JetStream. For each account, it
+// has one leaf node connection to the project's broker.
 type bus struct {
 	Options
 	// system is the key of the nats-server's system account.
@@ -69,7 +69,7 @@ type bus struct {
 	nats     *server.Server
 	quota    quota
 	// gates holds a listener for the leaf node connections of each current account, by name. The account must be known before
-	// the nats-server names it, because it selects the broker that speaks first. Only followAccounts uses the map.
+	// the nats-server names it, because the broker speaks first. Only followAccounts uses the map.
 	gates   map[string]net.Listener
 	serving sync.WaitGroup
 	// budgets holds a *budget for each account that has been connected to a broker, keyed by the
@@ -168,7 +168,7 @@ func (b *bus) configureAccount(c *jwt.AccountClaims) {
 	c.Limits.JetStreamLimits = jwt.JetStreamLimits{DiskStorage: cmp.Or(b.Limit, jwt.NoLimit), Streams: jwt.NoLimit, Consumer: jwt.NoLimit}
 }
 
-// options returns the nats-server's options, with the given leaf node connections to the brokers.
+// options returns the nats-server's options, with the given leaf node connections to the broker.
 func (b *bus) options(links []*server.RemoteLeafOpts) *server.Options {
 	return &server.Options{
 		ServerName: b.Name, DontListen: true, NoSigs: true, NoLog: true, CustomClientAuthentication: guardAuth{b},
@@ -194,7 +194,7 @@ func usableSpace(dir string) (int64, error) {
 	return int64(disk.Blocks) * disk.Bsize / 10 * 9, nil
 }
 
-// followAccounts keeps every current NATS account connected to its broker. It runs until ctx is done.
+// followAccounts keeps every current NATS account connected to the broker. It runs until ctx is done.
 func (b *bus) followAccounts(ctx context.Context) {
 	defer b.serving.Wait()
 	defer b.closeGates(nil)
@@ -227,7 +227,7 @@ func (b *bus) receiveAccounts(ctx context.Context) error {
 	}
 }
 
-// link connects the given accounts to their brokers, and disconnects all other accounts.
+// link connects the given accounts to the broker, and disconnects all other accounts.
 // The list must not contain duplicates.
 func (b *bus) link(ctx context.Context, accounts []string) error {
 	var links []*server.RemoteLeafOpts
@@ -251,7 +251,7 @@ func (b *bus) link(ctx context.Context, accounts []string) error {
 		})
 	}
 	if err := b.nats.ReloadOptions(b.options(links)); err != nil {
-		return fmt.Errorf("connect NATS accounts to their brokers: %w", err)
+		return fmt.Errorf("connect NATS accounts to the broker: %w", err)
 	}
 	b.closeGates(accounts)
 	return nil

@@ -48,7 +48,7 @@ func startBus(t *testing.T, router *bus.Router, name, dir string, accounts <-cha
 		return ln
 	}
 	links, told := listen("tcp", "127.0.0.1:0"), listen("unix", filepath.Join(t.TempDir(), bus.AccountsName))
-	run(func() error { return router.ServeLinks(ctx, links) })
+	run(func() error { return router.ServeLinks(ctx, links, "") })
 	run(func() error {
 		return router.ServeAccounts(ctx, told, func(ctx context.Context) iter.Seq[[]string] {
 			return func(yield func([]string) bool) {

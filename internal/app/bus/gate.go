@@ -97,7 +97,9 @@ func (g *gate) run(ctx context.Context) (err error) {
 	defer cancel(nil)
 	context.AfterFunc(ctx, func() { _ = g.local.Close(); _ = g.remote.Close() })
 	input, fromLocal := bufio.NewReaderSize(g.remote, relayBuffer), bufio.NewReader(g.local)
-	if err := g.handshake(input, fromLocal); err != nil {
+	timeout := time.AfterFunc(headerTimeout, func() { cancel(context.DeadlineExceeded) })
+	err = g.handshake(input, fromLocal)
+	if timeout.Stop(); err != nil {
 		return err
 	}
 	output := newBacklog(maxOutputBacklog)

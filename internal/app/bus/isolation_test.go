@@ -7,7 +7,9 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -236,6 +238,24 @@ func TestUpstreamCannotReachTheBroker(t *testing.T) {
 			}
 		case <-timeout:
 			t.Fatal("the bus did not stop the second CONNECT")
+		}
+	}
+}
+
+func TestBusLinksOnlyItsProject(t *testing.T) {
+	router := routers(t, 1)[0]
+	ln, err := net.Listen("unix", filepath.Join(t.TempDir(), bus.LinkName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	t.Cleanup(serving.Wait)
+	serving.Go(func() { _ = router.ServeLinks(t.Context(), ln, "shop") })
+	for account, want := range map[string]bool{"shop/web": true, "bank/web": false, "web": false} {
+		link := dialRaw(t, ln.Addr().String())
+		fmt.Fprintf(link, `{"account":%q,"link":true}`+"\n", account)
+		if greeting, err := link.input.ReadString('\n'); (err == nil) != want {
+			t.Errorf("account %s: got %.20q, %v", account, greeting, err)
 		}
 	}
 }

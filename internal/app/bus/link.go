@@ -3,6 +3,7 @@ package bus
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"iter"
 	"net"
 
@@ -12,7 +13,7 @@ import (
 // This file implements the sockets that a server provides to its local buses.
 
 const (
-	// LinkName is the name of the socket through which a bus connects to the brokers. It is in
+	// LinkName is the name of the socket through which a bus connects to its broker. It is in
 	// the same directory as SocketName. Because nats-server supports only TCP, LinkPort on the
 	// bus's 127.0.0.1 is forwarded to this socket.
 	LinkName = "link.sock"
@@ -27,13 +28,16 @@ const (
 // because the gate between them parses the traffic.
 var uncompressed = server.CompressionOpts{Mode: server.CompressionOff}
 
-// ServeLinks carries a bus's leaf node connections to the brokers, until ctx is done. Each connection starts with a header, which
-// may name any NATS account. ServeLinks closes the listener.
-func (r *Router) ServeLinks(ctx context.Context, ln net.Listener) error {
+// ServeLinks carries a bus's leaf node connections to the broker of its project, until ctx is done. Each connection starts with a
+// header, which may name any NATS account of that project. ServeLinks closes the listener.
+func (r *Router) ServeLinks(ctx context.Context, ln net.Listener, project string) error {
 	return r.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
 		client, err := readHeader(ctx, conn)
 		if err != nil {
 			return err
+		}
+		if client.Project() != project {
+			return fmt.Errorf("account %q is not in the project of the bus", client.Account)
 		}
 		return r.route(ctx, conn, client)
 	})

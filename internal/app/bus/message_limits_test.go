@@ -143,7 +143,7 @@ func TestLinkBacklogIsLimited(t *testing.T) {
 	}
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
-	serving.Go(func() { _ = router.ServeLinks(t.Context(), ln) })
+	serving.Go(func() { _ = router.ServeLinks(t.Context(), ln, "") })
 	link, err := new(net.Dialer).DialContext(t.Context(), "tcp", ln.Addr().String())
 	if err != nil {
 		t.Fatal(err)

@@ -246,7 +246,7 @@ func reservedData(st *catalog.State, v *catalogv1.Volume) string {
 	return ""
 }
 
-// HoldsMessages reports whether a volume belongs to a message bus, which serves all projects.
+// HoldsMessages reports whether a volume belongs to a message bus.
 func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
 	if _, marked := v.GetMeta().GetLabels()[LabelMessages]; marked {
 		return true
@@ -261,7 +261,7 @@ func HoldsMessages(st *catalog.State, v *catalogv1.Volume) bool {
 // the label requires a cluster admin.
 const LabelMessages = "bus-data"
 
-// MarkMessages records that a volume holds the messages of all projects, even while no bus uses it.
+// MarkMessages records that a volume holds the messages of a bus, even while no bus uses it.
 func MarkMessages(v *catalogv1.Volume) {
 	labels := map[string]string{LabelMessages: "true"}
 	maps.Copy(labels, v.GetMeta().GetLabels())
@@ -269,7 +269,7 @@ func MarkMessages(v *catalogv1.Volume) {
 }
 
 // CheckMount returns an error if an app may not start to use an existing volume. The members of its project can run
-// commands in any app that is not reserved, and only a bus keeps the messages of all projects from them.
+// commands in any app that is not reserved, and must not prepare the files that a bus parses.
 func CheckMount(st *catalog.State, app *catalogv1.App, v *catalogv1.Volume) error {
 	isBus, what := SpecOf(app).GetContainer().GetBus(), Reserved(st, v)
 	switch {

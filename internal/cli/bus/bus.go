@@ -32,9 +32,9 @@ func NewCommand(sess *session.Session) *cobra.Command {
   argon bus create orders --size 100GiB
   argon bus ls`,
 		createCommand(sess), listCommand(sess), showCommand(sess), removeCommand(sess), runCommand(sess))
-	cmd.Long = `A bus stores the streams, queues and objects of apps on a volume. Apps connect
-to /run/argon/nats.sock with any NATS JetStream client. Each sees only its own
-streams, or those of the messaging group that it has joined with
+	cmd.Long = `A bus stores the streams, queues and objects of its project's apps on a volume.
+Apps connect to /run/argon/nats.sock with any NATS JetStream client. Each sees
+only its own streams, or those of the messaging group that it has joined with
 --messaging-group. A bus runs only on servers with the vote role.
 
 A bus is a singleton app: use "argon app" to read its logs or change its memory

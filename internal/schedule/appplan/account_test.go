@@ -19,8 +19,11 @@ func TestProjectDoesNotInheritTheAccountsOfItsNamesake(t *testing.T) {
 		st.Projects.Put(id, &catalogv1.Project{Meta: &argonv1.Meta{Id: id, Name: "corp"}})
 		st.Apps.Put("A", &catalogv1.App{Meta: meta})
 		got := Account(st, instance)
-		if slices.Contains(seen, got) || !slices.Contains(Accounts(st), got) {
-			t.Errorf("the %s project has the account %q; earlier: %q; on the bus: %q", id, got, seen, Accounts(st))
+		if slices.Contains(seen, got) || !slices.Contains(Accounts(st, "corp"), got) {
+			t.Errorf("the %s project has the account %q; earlier: %q; on the bus: %q", id, got, seen, Accounts(st, "corp"))
+		}
+		if other := Accounts(st, ""); len(other) > 0 {
+			t.Errorf("a bus of another project has the accounts %q", other)
 		}
 		seen = append(seen, got)
 	}

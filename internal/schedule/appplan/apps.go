@@ -386,16 +386,17 @@ func account(st *catalog.State, project, app string, spec *argonv1.MachineSpec) 
 	return record.Qualify(st.ProjectIdentity(project), cmp.Or(spec.GetContainer().GetMessagingGroup(), app))
 }
 
-// Accounts returns the NATS accounts of all apps. It includes accounts that are still used by old
-// instances during a rolling update.
-func Accounts(st *catalog.State) (list []string) {
-	for app := range st.Apps.Values() {
+// Accounts returns the NATS accounts of a project's apps. It includes accounts that are still used
+// by old instances during a rolling update.
+func Accounts(st *catalog.State, project string) (list []string) {
+	st = st.In(project)
+	for app := range st.Apps.InProject() {
 		specs := []*argonv1.AppSpec{app.GetSpec()}
 		if n := len(app.GetHistory()); app.GetUpdating() && n > 0 {
 			specs = append(specs, app.GetHistory()[n-1].GetSpec())
 		}
 		for _, s := range specs {
-			list = append(list, account(st, app.GetMeta().GetProject(), app.GetMeta().GetName(), s.GetTemplate()))
+			list = append(list, account(st, project, app.GetMeta().GetName(), s.GetTemplate()))
 		}
 	}
 	slices.Sort(list)

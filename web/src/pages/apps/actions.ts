@@ -107,7 +107,7 @@ export const runApp = (job: boolean) =>
 export const createBus = () =>
   action(rpc.app.createBus, {
     label: "Create bus",
-    description: "A bus carries the messages of apps. It is listed as an app.",
+    description: "A bus stores the messages of its project's apps. It is listed as an app.",
     fields: { name: { ...nameField, value: "default" }, size: sizeField, replicas: replicasField },
     command: (v) => ["bus", "create", v.name],
     request: (v) => ({ name: v.name, sizeBytes: parseSize(v.size), replicas: Number(v.replicas) }),
