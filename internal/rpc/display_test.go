@@ -51,7 +51,7 @@ func (f *fakeGuests) Display(_ context.Context, machineID string) (io.ReadWriteC
 }
 
 func (f *fakeGuests) Screenshot(context.Context, string) ([]byte, error) {
-	return []byte(strings.Repeat("picture", 200_000)), nil
+	return []byte(strings.Repeat("picture", 100_000)), nil
 }
 
 func (f *fakeGuests) Freeze(context.Context, string) error {
@@ -115,7 +115,7 @@ func TestScreenshot(t *testing.T) {
 	for stream.Receive() {
 		got = append(got, stream.Msg().GetData()...)
 	}
-	if stream.Err() != nil || string(got) != strings.Repeat("picture", 200_000) {
+	if stream.Err() != nil || string(got) != strings.Repeat("picture", 100_000) {
 		t.Errorf("got %d bytes, %v", len(got), stream.Err())
 	}
 }

@@ -236,12 +236,16 @@ func TestOperatorCannotRevertToCheckpoint(t *testing.T) {
 // A client can stall the stream, and the daemon then keeps the whole picture.
 func TestScreenshotCountsTowardTheBudget(t *testing.T) {
 	w := newTenants(t)
-	w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
-		Meta: &argonv1.Meta{Id: "M", Name: "web"}, Assignment: &catalogv1.Assignment{ServerId: "A"},
-	}))
+	for name, serverID := range map[string]string{"local": "A", "remote": "B"} {
+		w.must(w.store.Machines.Create(t.Context(), &catalogv1.Machine{
+			Meta: &argonv1.Meta{Id: name, Name: name}, Assignment: &catalogv1.Assignment{ServerId: serverID},
+		}))
+	}
 	operator := w.member("operator", authz.Operator, "default")
-	w.api.requestMemory.Acquire("operator", memoryBudget-minCallCost, memoryBudget)
-	operator.fails("too many of your requests", "Screenshot", `{"name": "web"}`)
-	w.api.requestMemory.Release("operator", 4*minCallCost)
-	operator.ok("Screenshot", `{"name": "web"}`)
+	w.api.requestMemory.Acquire("operator", memoryBudget-maxCallCost/2, memoryBudget)
+	for _, name := range []string{"local", "remote"} {
+		operator.fails("too many of your requests", "Screenshot", `{"name": %q}`, name)
+	}
+	w.api.requestMemory.Release("operator", maxCallCost/2)
+	operator.ok("Screenshot", `{"name": "local"}`)
 }

@@ -50,6 +50,8 @@ func callCost(request proto.Message) int {
 		parses = true
 	case *argonv1.ListDocumentsRequest: // It encodes a whole project before reserveResponse can refuse.
 		return maxCallCost
+	case *argonv1.ScreenshotRequest: // The machine's server keeps the whole picture, and charges nothing for a forwarded call.
+		return maxCallCost
 	case *argonv1.CreateResourceRequest, *argonv1.UpdateResourceRequest:
 		parses = kind == catalog.KindMachine // It may have cloud-init data.
 	}

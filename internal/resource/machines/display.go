@@ -108,9 +108,6 @@ func (s Service) Screenshot(ctx context.Context, req *argonv1.ScreenshotRequest,
 	if err != nil {
 		return s.Env.GuestError(m, "screen", err)
 	}
-	if err := resource.BudgetOf(ctx).Reserve(ctx, cap(picture)); err != nil { // A client can stall the stream.
-		return err
-	}
 	for chunk := range slices.Chunk(picture, screenshotChunkSize) {
 		if err := stream.Send(&argonv1.ScreenshotResponse{Data: chunk}); err != nil {
 			return err
