@@ -92,10 +92,11 @@ func TestBus(t *testing.T) {
 	})
 }
 
-// TestBroker checks that a project's broker is an isolated process, and that its clients recover when that process or its server fails.
+// TestBroker checks that a project's broker is an isolated process, and that its clients recover when that process, its server's data
+// network or its server fails.
 func TestBroker(t *testing.T) {
 	t.Parallel()
-	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true}) // A shared cluster may have the brokers of other projects.
+	c := harness.Up(t, devcluster.Options{Servers: 3, Netns: true, DataLink: true})
 	c.Argon(c.S(1), "app", "run", "web", harness.Program(t), "--instances", "all")
 	clients := map[string]*nats.Conn{}
 	for _, s := range c.Servers() {
@@ -122,6 +123,10 @@ func TestBroker(t *testing.T) {
 	awaitReplies()
 
 	host, _ := findBroker(t, c)
+	must(t, host.CutDataLink(t.Context()))
+	awaitReplies()
+
+	host, _ = findBroker(t, c)
 	must(t, host.Kill(t.Context()))
 	delete(clients, host.Name)
 	began := time.Now()

@@ -7,6 +7,7 @@ import (
 	"github.com/argon-cluster/argon/internal/app/bus"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/dataport"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 )
 
@@ -29,6 +30,8 @@ func newRouter(o Options) *bus.Router {
 func (s *Services) ServeTunnel(ctx context.Context, conn net.Conn, fromServerID string) error {
 	return s.messages.ServeTunnel(ctx, conn, func(ctx context.Context, client bus.Client) (bool, <-chan struct{}) {
 		changed := s.o.View.ChangedAmong(catalog.KindServer, catalog.KindLease, catalog.KindMachine)
+		ctx, cancel := s.o.View.WithTimeout(ctx, peer.HandshakeTimeout)
+		defer cancel()
 		allowed := func() bool { return allowTunnel(s.o.View.State(), fromServerID, s.o.ServerID, client) }
 		return allowed() || s.o.View.Sync(ctx) == nil && allowed(), changed // The other server's view may be newer.
 	})
