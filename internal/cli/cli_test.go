@@ -120,7 +120,7 @@ func TestRecordsHaveFormats(t *testing.T) {
 		machine-console machine-exec machine-inventory machine-vnc machine-screenshot machine-export machine-rm
 		cluster-backup cluster-restore cluster-recover cluster-rejoin cluster-rotate-ca
 		volume-connect volume-export volume-rm image-rm network-rm floating-ip-rm firewall-rm checkpoint-rm snapshot-rm snapshot-rollback server-rm token-rm client-rm
-		app-rm app-exec app-attach cp file-tool bus-rm bus-run share-rm share-serve share-hold share-archive store-rm secret-rm secret-rotate-key apply diff delete edit explain wait upgrade-finish compose-helper definition-helper tunnel proxy tpm shim xen-shim xen-cleanup setup demo dev-up dev-down dev-start dev-kill dev-pause dev-resume dev-cut dev-heal
+		app-rm app-exec app-attach cp file-tool bus-rm bus-run share-rm share-serve share-hold share-archive store-rm secret-rm secret-rotate-key apply diff delete edit explain wait upgrade-finish compose-helper definition-helper broker tunnel proxy tpm shim xen-shim xen-cleanup setup demo dev-up dev-down dev-start dev-kill dev-pause dev-resume dev-cut dev-heal
 		login logout registry-logout api-token-rm session-rm oidc-rm project-rm project-use user-rm user-password user-totp group-rm role-grant role-revoke notifier-rm notifier-test device-pool-rm external-share-rm route-rm domain-rm
 		backup-export backup-extract backup-rm backup-job-cancel backup-policy-rm backup-target-rm backup-target-keygen
 		help completion-bash completion-fish completion-powershell completion-zsh`)
