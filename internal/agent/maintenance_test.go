@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -88,4 +90,22 @@ func TestRemovedSnapshotsAreDeleted(t *testing.T) {
 func TestUsageIsReported(t *testing.T) {
 	w := newTestCluster(t, "a")
 	w.until("measured", func(st *catalog.State) bool { return st.Usage.Get("a").GetFreeBytes() == 50*gib })
+}
+
+// An attach for maintenance is canceled when a machine that uses the volume is placed, but may already be in the record.
+func TestCanceledMaintenanceDoesNotBlockAMachine(t *testing.T) {
+	w := newTestCluster(t, "a", "b")
+	w.create(2, "a", "b")
+	epoch := w.waitRunning(0).GetAssignment().GetEpoch()
+	w.setDesired(wantStopped)
+	w.until("placed while the record names another server", func(st *catalog.State) bool {
+		m, v := proto.CloneOf(st.Machines.Get("m")), proto.CloneOf(st.Volumes.Get("v"))
+		if !unassignedInState(stateStopped)(st) || v.GetAttachment() != nil {
+			return false
+		}
+		m.Run.Desired, m.Assignment.ServerId, m.Assignment.Epoch = wantRunning, "a", epoch+1
+		v.Attachment, v.Epoch = &argonv1.Attachment{ServerId: "b"}, v.GetEpoch()+1
+		return w.store.Txn().Put(m).Put(v).Commit(t.Context()) == nil
+	})
+	w.waitRunning(epoch)
 }

@@ -223,17 +223,18 @@ func isPreemptible(st *catalog.State, v *catalogv1.Volume) bool {
 // Otherwise the volume's store chooses the server. The attachment is kept at least until it is
 // ready, because detaching earlier would discard its progress.
 func shouldMaintain(st *catalog.State, v *catalogv1.Volume, serverID string, seen volumeSeen) bool {
-	if v.GetRemoving() || v.GetRecovery() != nil || inUse(st, v) || seen.yielded {
+	if v.GetRemoving() || v.GetRecovery() != nil || seen.yielded {
 		return false
 	}
-	a := v.GetAttachment()
+	a, used := v.GetAttachment(), inUse(st, v)
 	if seen.attached.use == unused && a.GetServerId() == serverID && placement.Alive(st, serverID) {
 		// The attachment in the volume's record is left over from a crashed daemon or a canceled
 		// attach on this server. The only way to clear it is to attach the volume and then detach
-		// it. Attach even if another server has requested the volume.
-		return true
+		// it. Attach even if another server has requested the volume, or a machine waits for it. A machine
+		// takes over only its own attachment.
+		return !used || a.GetMachineId() == ""
 	}
-	if by := a.GetRequestedBy(); by != "" && by != serverID && placement.Alive(st, by) {
+	if by := a.GetRequestedBy(); used || by != "" && by != serverID && placement.Alive(st, by) {
 		return false
 	}
 	work := hasWork(st, v)

@@ -70,9 +70,12 @@ func (c checker) machineUsing(v *catalogv1.Volume) *catalogv1.Machine {
 //
 // The server may also attach the volume for a resync, snapshot or scrub. In that case the server
 // must be the volume's primary or have an in-sync replica, and the volume must not be in use by a
-// machine on another server.
+// machine on another server. It may always repeat its own attachment without a machine, which is how it clears an abandoned one.
 func (c checker) mayAttachWithoutMachine(v *catalogv1.Volume) bool {
 	if cp := c.st.Checkpoints.Get(v.GetCheckpointId()); cp != nil && c.st.UsesCheckpoint(c.caller, cp) {
+		return true
+	}
+	if a := v.GetAttachment(); a.GetServerId() == c.caller && a.GetMachineId() == "" {
 		return true
 	}
 	for m := range c.st.MachinesOf(v.GetMeta().GetId()) {
