@@ -80,8 +80,7 @@ func (t *SourcePicker) Choose(st *State, now time.Time) *argonv1.Server {
 		return nil
 	}
 	rank := func(id string) uint64 {
-		sum := sha256.Sum256([]byte(t.ServerID + id))
-		rank := uint64(binary.BigEndian.Uint32(sum[:]))
+		rank := Rank(t.ServerID, id)
 		if 2*len(relays) >= DesiredRelays(st.Servers.Len()) && !slices.Contains(relays, id) {
 			rank += 1 << 32
 		}
@@ -91,6 +90,13 @@ func (t *SourcePicker) Choose(st *State, now time.Time) *argonv1.Server {
 		a, b := x.GetMeta().GetId(), y.GetMeta().GetId()
 		return cmp.Or(t.failed[a].Compare(t.failed[b]), cmp.Compare(rank(a), rank(b)))
 	})
+}
+
+// Rank returns a number below 1<<32 that gives each chooser its own fixed order of the servers. A choice by that order changes only
+// if the chosen server comes or goes (rendezvous hashing; Thaler and Ravishankar, 1998).
+func Rank(chooser, serverID string) uint64 {
+	sum := sha256.Sum256([]byte(chooser + serverID))
+	return uint64(binary.BigEndian.Uint32(sum[:]))
 }
 
 // ShouldSwitch reports whether it is time to stop streaming the catalog from the given server and

@@ -71,6 +71,13 @@ func largestFile(dir string) (uint64, error) {
 	return uint64(max(0, refused-1)) * mib, nil
 }
 
+// TotalMemory returns the size of the host's memory in bytes. It needs no access to files.
+func TotalMemory() uint64 {
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info) // It fails only for a bad pointer.
+	return info.Totalram * uint64(info.Unit)
+}
+
 // parseMeminfo parses /proc/meminfo and returns sizes in bytes.
 func parseMeminfo(b []byte) (total, available uint64, err error) {
 	for line := range strings.Lines(string(b)) {

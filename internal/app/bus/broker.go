@@ -42,6 +42,10 @@ type broker struct {
 // ServeBroker is the BrokerFunc that runs a broker in the calling process. It also returns when the other end of the control
 // socket is closed.
 func ServeBroker(ctx context.Context, control *os.File, log *slog.Logger) error {
+	return serveBroker(ctx, control, log, func(*server.Server) {})
+}
+
+func serveBroker(ctx context.Context, control *os.File, log *slog.Logger, started func(*server.Server)) error {
 	conn, err := fdpass.Conn(control)
 	if err != nil {
 		return err
@@ -52,6 +56,7 @@ func ServeBroker(ctx context.Context, control *os.File, log *slog.Logger) error 
 		return err
 	}
 	defer b.stop()
+	started(b.nats)
 	return b.serve(ctx, conn)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/sandbox"
 )
 
@@ -50,11 +51,7 @@ func SpawnBroker(ctx context.Context, control *os.File, log *slog.Logger) error 
 
 // BrokerMain is the main function of the process that SpawnBroker starts.
 func BrokerMain(ctx context.Context, log *slog.Logger) error {
-	var host unix.Sysinfo_t
-	if err := unix.Sysinfo(&host); err != nil {
-		return fmt.Errorf("read the server's memory size: %w", err)
-	}
-	memory := max(host.Totalram*uint64(host.Unit)/brokerMemoryDivisor, minBrokerMemory)
+	memory := max(host.TotalMemory()/brokerMemoryDivisor, minBrokerMemory)
 	if err := sandbox.Isolate(memory); err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ type runningBroker struct {
 	// control passes the broker one socket for each connection.
 	control *net.UnixConn
 	cancel  context.CancelFunc
-	// connections and idle are guarded by brokerTable.mu. The timer runs while there are no connections.
+	// The connections and idle fields are guarded by brokerTable.mu. The timer runs while there are no connections.
 	connections int
 	idle        *time.Timer
 }

@@ -6,8 +6,6 @@ import (
 	"os"
 
 	"github.com/nats-io/nats-server/v2/server"
-
-	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
 // Limits that tests compare with.
@@ -35,16 +33,6 @@ var KeyOf = keyOf
 // ObservedBroker is like ServeBroker, and sends the broker's nats-server to the given channel.
 func ObservedBroker(started chan<- *server.Server) BrokerFunc {
 	return func(ctx context.Context, control *os.File, log *slog.Logger) error {
-		conn, err := fdpass.Conn(control)
-		if err != nil {
-			return err
-		}
-		b, err := startBroker(log)
-		if err != nil {
-			return err
-		}
-		defer b.stop()
-		started <- b.nats
-		return b.serve(ctx, conn)
+		return serveBroker(ctx, control, log, func(s *server.Server) { started <- s })
 	}
 }

@@ -12,7 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 const (
@@ -43,7 +45,8 @@ type RouterOptions struct {
 type Router struct {
 	o       RouterOptions
 	brokers brokerTable
-	usage   usageTable
+	// connections counts the connections of each container.
+	connections peerlimit.Counter
 	// warned is the Unix time at which Router.unavailable last logged a warning.
 	warned atomic.Int64
 }
@@ -78,11 +81,10 @@ func (c Client) Project() string {
 // Serve serves a container's socket until ctx ends, and closes the listener.
 func (r *Router) Serve(ctx context.Context, ln net.Listener, client Client) error {
 	return r.serve(ctx, ln, func(ctx context.Context, conn net.Conn) error {
-		_, release, err := r.usage.admit(client.InstanceID)
-		if err != nil {
-			return refuse(conn, err)
+		if !r.connections.Acquire(client.InstanceID, 1, MaxConnections) {
+			return refuse(conn, errTooManyConnections)
 		}
-		defer release()
+		defer r.connections.Release(client.InstanceID, 1)
 		return r.route(ctx, conn, client)
 	})
 }
@@ -90,7 +92,7 @@ func (r *Router) Serve(ctx context.Context, ln net.Listener, client Client) erro
 // route carries a local connection to its broker. It closes the connection when the broker moves, so that the client reconnects.
 func (r *Router) route(ctx context.Context, conn net.Conn, client Client) error {
 	serverID, _ := r.o.Locate(client.Project())
-	ctx, stop := while(ctx, func(context.Context) (bool, <-chan struct{}) {
+	ctx, stop := chans.While(ctx, func(context.Context) (bool, <-chan struct{}) {
 		current, changed := r.o.Locate(client.Project())
 		return current == serverID, changed
 	})
@@ -121,24 +123,6 @@ func join(ctx context.Context, client, upstream net.Conn) error {
 		_, err := io.Copy(upstream, client)
 		return err
 	})
-}
-
-// while returns a context that ends as soon as holds returns false. It calls holds again whenever the channel of the last call
-// is closed. The caller must call stop.
-func while(ctx context.Context, holds func(context.Context) (bool, <-chan struct{})) (_ context.Context, stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		defer cancel()
-		for ok, changed := holds(ctx); ok; ok, changed = holds(ctx) {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
-	return ctx, func() { cancel(); watching.Wait() }
 }
 
 // unavailable logs a failure that is not the client's fault, and returns err.

@@ -8,6 +8,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // This file carries a NATS connection to a broker on another server. Each connection has its own tunnel, so that a stalled
@@ -43,11 +45,11 @@ func (r *Router) ServeTunnel(ctx context.Context, conn net.Conn, authorize Autho
 	if err != nil {
 		return err
 	}
-	if allowed, _ := authorize(ctx, client); !allowed {
+	ctx, stop := chans.While(ctx, func(ctx context.Context) (bool, <-chan struct{}) { return authorize(ctx, client) })
+	defer stop()
+	if ctx.Err() != nil {
 		return refuse(conn, errors.New("this server does not serve the NATS account for the server of the instance"))
 	}
-	ctx, stop := while(ctx, func(ctx context.Context) (bool, <-chan struct{}) { return authorize(ctx, client) })
-	defer stop()
 	return r.connect(ctx, conn, client)
 }
 

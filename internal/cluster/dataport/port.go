@@ -12,6 +12,7 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
+	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
@@ -131,19 +132,10 @@ func (d *Port) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
 // whileAllowed runs the "serve" function, and cancels its context if the peer is removed from the
 // cluster. The cancellation is needed because a compromised peer would not disconnect voluntarily.
 func (d *Port) whileAllowed(ctx context.Context, state tls.ConnectionState, serve func(context.Context)) {
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	watching.Go(func() {
-		for is, changed := d.revoked(state); !is; is, changed = d.revoked(state) {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-				return
-			}
-		}
-		cancel()
+	ctx, stop := chans.While(ctx, func(context.Context) (bool, <-chan struct{}) {
+		is, changed := d.revoked(state)
+		return !is, changed
 	})
+	defer stop()
 	serve(ctx)
 }

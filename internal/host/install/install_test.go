@@ -9,19 +9,19 @@ import (
 	"testing"
 )
 
-// host is a simulated host: an empty root directory, and a PATH that contains only stub executables
+// fakeHost is a simulated host: an empty root directory, and a PATH that contains only stub executables
 // that record their calls.
-type host struct {
+type fakeHost struct {
 	t       *testing.T
 	root    string
 	printed strings.Builder
 }
 
-func newHost(t *testing.T, programs ...string) *host {
+func newHost(t *testing.T, programs ...string) *fakeHost {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	h := &host{t: t, root: t.TempDir()}
+	h := &fakeHost{t: t, root: t.TempDir()}
 	t.Setenv("PATH", h.root+"/bin")
 	for _, name := range programs {
 		h.write("/bin/"+name, "#!/bin/sh\necho "+name+` "$@" >>`+h.root+"/calls\n")
@@ -29,7 +29,7 @@ func newHost(t *testing.T, programs ...string) *host {
 	return h
 }
 
-func (h *host) write(path, content string) {
+func (h *fakeHost) write(path, content string) {
 	h.t.Helper()
 	if err := errors.Join(os.MkdirAll(filepath.Dir(h.root+path), 0o755), os.WriteFile(h.root+path, []byte(content), 0o755)); err != nil {
 		h.t.Fatal(err)
@@ -37,7 +37,7 @@ func (h *host) write(path, content string) {
 }
 
 // install runs the installer and returns the commands that it ran, one per line.
-func (h *host) install(witness bool) (started bool, calls string, err error) {
+func (h *fakeHost) install(witness bool) (started bool, calls string, err error) {
 	h.write("/calls", "")
 	started, err = Run(h.t.Context(), Options{Witness: witness, Emulators: []Dependency{{"qemu-system-x86_64", "qemu-system-x86"}}, Completion: "complete", Progress: func(string) {}, Output: &h.printed, root: h.root})
 	text, readErr := os.ReadFile(h.root + "/calls")

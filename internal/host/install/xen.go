@@ -7,7 +7,7 @@ import (
 	"os/user"
 	"strconv"
 
-	"golang.org/x/sys/unix"
+	"github.com/argon-cluster/argon/internal/host"
 )
 
 // This file prepares a Debian host to boot as a Xen dom0.
@@ -53,12 +53,8 @@ func dom0MiB(hostMiB uint64) uint64 { return max(hostMiB/8, min(2048, hostMiB/2)
 
 // prepareXen configures the host for the next boot. It keeps files that the operator may have edited.
 func (o Options) prepareXen(ctx context.Context) error {
-	var info unix.Sysinfo_t
-	if err := unix.Sysinfo(&info); err != nil {
-		return fmt.Errorf("get memory size: %w", err)
-	}
 	for _, f := range []struct{ path, text string }{
-		{xenGrubFile, fmt.Sprintf(xenGrubText, dom0MiB(info.Totalram*uint64(info.Unit)>>20))},
+		{xenGrubFile, fmt.Sprintf(xenGrubText, dom0MiB(host.TotalMemory()>>20))},
 		{xenModuleFile, xenModuleText},
 		{xenUdevFile, xenUdevText},
 	} {

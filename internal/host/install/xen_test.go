@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func (h *host) installXen() error {
+func (h *fakeHost) installXen() error {
 	_, err := Run(h.t.Context(), Options{Xen: true, Progress: func(string) {}, Output: io.Discard, root: h.root})
 	return err
 }

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
@@ -34,11 +35,7 @@ const (
 )
 
 // DefaultLimit returns a limit in bytes that suits one process. It is about a third of the kernel's pool, and at most 4 GiB.
-func DefaultLimit() uint64 {
-	var info unix.Sysinfo_t
-	_ = unix.Sysinfo(&info) // It fails only for a bad pointer.
-	return min(info.Totalram*uint64(info.Unit)/32, 4<<30)
-}
+func DefaultLimit() uint64 { return min(host.TotalMemory()/32, 4<<30) }
 
 // Budget limits the memory of a set of sockets. While they hold more, it resets those that would take longest to drain at
 // their recent rate. It thus needs no identity of a client, and spares idle connections and fast transfers.

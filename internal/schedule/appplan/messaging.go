@@ -1,8 +1,6 @@
 package appplan
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
 	"slices"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -11,14 +9,12 @@ import (
 )
 
 // BrokerServer returns the ID of the server that runs the message broker of a project (see State.ProjectIdentity). It is a voter,
-// because every server's view has the voters and their leases. Each project ranks the voters in its own order (rendezvous
-// hashing; Thaler and Ravishankar, 1998), so a broker moves only if its own voter comes or goes.
+// because every server's view has the voters and their leases. A broker moves only if its own voter comes or goes.
 func BrokerServer(st *catalog.State, projectIdentity string) (serverID string) {
 	var best uint64
 	for _, s := range st.Voters() {
 		id := s.GetMeta().GetId()
-		sum := sha256.Sum256([]byte(projectIdentity + id))
-		score := uint64(binary.BigEndian.Uint32(sum[:]))
+		score := catalog.Rank(projectIdentity, id)
 		if st.Leases.Has(id) {
 			score += 2 << 32
 		}
