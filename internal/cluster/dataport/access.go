@@ -30,9 +30,9 @@ func allow(ctx context.Context, view *catalog.View, state tls.ConnectionState) (
 }
 
 // revoked reports whether AllowServer now rejects a peer that it accepted earlier. The channel is
-// closed when the view changes.
+// closed when a server's record changes.
 func revoked(view *catalog.View, state tls.ConnectionState) (bool, <-chan struct{}) {
-	changed := view.Changed()
+	changed := view.ChangedAmong(catalog.KindServer)
 	_, err := AllowServer(view.State(), state)
 	return err != nil, changed
 }

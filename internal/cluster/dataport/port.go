@@ -12,7 +12,6 @@ import (
 	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/host/backoff"
-	"github.com/argon-cluster/argon/internal/host/chans"
 	"github.com/argon-cluster/argon/internal/host/cork"
 )
 
@@ -32,6 +31,7 @@ type Port struct {
 	// limited reports whether maxDataConnections applies to a server.
 	limited     func(serverID string) bool
 	connections peerlimit.Counter
+	watches     watchTable
 	// pending counts and limits the connections whose peer has not been authenticated yet.
 	pending *peerlimit.Pending
 }
@@ -127,15 +127,4 @@ func (d *Port) dispatch(ctx context.Context, pending *peerlimit.PendingConn) {
 		d.log.Warn("too many data port connections from server", "server", serverID, "limit", maxDataConnections)
 		_ = conn.Close()
 	}
-}
-
-// whileAllowed runs the "serve" function, and cancels its context if the peer is removed from the
-// cluster. The cancellation is needed because a compromised peer would not disconnect voluntarily.
-func (d *Port) whileAllowed(ctx context.Context, state tls.ConnectionState, serve func(context.Context)) {
-	ctx, stop := chans.While(ctx, func(context.Context) (bool, <-chan struct{}) {
-		is, changed := d.revoked(state)
-		return !is, changed
-	})
-	defer stop()
-	serve(ctx)
 }
