@@ -21,6 +21,9 @@ const MaxRequest = 32 << 20
 // MaxSize is the largest volume size in bytes that the on-disk format and NBD clients handle well.
 const MaxSize = 64 << 40
 
+// ValidSize reports whether a volume or a snapshot can have the given size in bytes.
+func ValidSize(bytes uint64) bool { return bytes > 0 && bytes <= MaxSize && bytes%SectorSize == 0 }
+
 // QueueDepth returns how many of a volume's requests a replica issues to its disk concurrently. The
 // number is high enough that all CPU cores can keep the disk's queue full.
 func QueueDepth() int { return min(max(32, 16*runtime.GOMAXPROCS(0)), MaxInFlight) }

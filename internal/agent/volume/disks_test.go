@@ -1,6 +1,8 @@
 package volume
 
 import (
+	"errors"
+	"log/slog"
 	"strconv"
 	"testing"
 
@@ -54,5 +56,22 @@ func TestGatewaysOfIdleVolumesAreLimited(t *testing.T) {
 	last, excess := p.admitMaintenance(inCeph("last", "busy")), p.admitMaintenance(inCeph("excess", "busy"))
 	if other := p.admitMaintenance(inCeph("other", "quiet")); !last || excess || !other {
 		t.Errorf("admitted the last volume: %t; one more: %t; another project's: %t", last, excess, other)
+	}
+}
+
+// failedAttachment is an attachment that has ended with an error.
+type failedAttachment struct{ Attachment }
+
+func (failedAttachment) Err() error { return errors.New("the disk failed") }
+func (failedAttachment) Abandon()   {}
+
+// The Runner pauses after a job that returns an error.
+func TestOnlyBackgroundWorkPausesAfterAFailure(t *testing.T) {
+	rc := &Reconciler{Env: reconcile.Env{Log: slog.New(slog.DiscardHandler)}}
+	for _, used := range []demand{{use: forMaintenance}, {use: forMachine}, {use: forConnection}} {
+		local := &volume{attached: used, attachment: failedAttachment{}}
+		if err := rc.drop("v", local, used); (err != nil) != (used.use == forMaintenance) || local.attachment != nil {
+			t.Errorf("%v: got %v, and attachment %v", used, err, local.attachment)
+		}
 	}
 }

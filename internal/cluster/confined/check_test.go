@@ -258,8 +258,25 @@ func TestCheckUpdate(t *testing.T) {
 	}
 }
 
+// Replicas refuse the requests that follow from such a size, which would end every later attachment.
+func TestPrimaryCannotRecordAnInvalidSize(t *testing.T) {
+	const size = 1 << 20
+	for requested, valid := range map[uint64]bool{0: false, 1: false, size + 1: false, 2 * size: true} {
+		was := &volume{
+			SizeBytes: size, DesiredSizeBytes: 2 * size,
+			Snapshots: []*argonv1.Snapshot{{Id: 1, SizeBytes: size, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}},
+		}
+		is, next := proto.CloneOf(was), proto.CloneOf(was)
+		is.SizeBytes, is.Snapshots[0].SizeBytes, is.Snapshots[0].State = requested, requested, argonv1.SnapshotState_SNAPSHOT_STATE_READY
+		primary(was, is, next)
+		if grown, taken := next.SizeBytes != size, record.Taken(next.Snapshots[0]); grown != valid || taken != valid {
+			t.Errorf("with %d bytes, the volume has grown: %t; the snapshot is taken: %t", requested, grown, taken)
+		}
+	}
+}
+
 func TestPrimaryCannotPostdateASnapshot(t *testing.T) {
-	was := &volume{Generation: 5, Snapshots: []*argonv1.Snapshot{{Id: 1, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}}}
+	was := &volume{Generation: 5, Snapshots: []*argonv1.Snapshot{{Id: 1, SizeBytes: 4096, State: argonv1.SnapshotState_SNAPSHOT_STATE_CREATING}}}
 	is, next := proto.CloneOf(was), proto.CloneOf(was)
 	is.Snapshots[0].State, is.Snapshots[0].Generation = argonv1.SnapshotState_SNAPSHOT_STATE_READY, 6
 	primary(was, is, next)

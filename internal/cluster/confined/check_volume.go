@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	device "github.com/argon-cluster/argon/internal/volume"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 	"github.com/argon-cluster/argon/internal/volume/restore"
 )
@@ -119,7 +120,9 @@ func primary(was, is, next *catalogv1.Volume) {
 		next.Attachment.Connected = is.GetAttachment().GetConnected()
 	}
 	next.Generation, next.EqualBefore = raised(was.Generation, is.Generation), raised(was.EqualBefore, is.EqualBefore)
-	next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.DesiredSizeBytes))
+	if device.ValidSize(is.SizeBytes) {
+		next.SizeBytes = max(was.SizeBytes, min(is.SizeBytes, was.DesiredSizeBytes))
+	}
 	if is.GetDesiredSizeBytes() == 0 && next.DesiredSizeBytes <= next.SizeBytes {
 		next.DesiredSizeBytes = 0
 	}
@@ -152,7 +155,7 @@ func primary(was, is, next *catalogv1.Volume) {
 		if !record.Taken(to) || len(to.GetReplicaIds()) > maxSnapshotReplicas {
 			continue
 		}
-		if !record.Taken(s) {
+		if !record.Taken(s) && device.ValidSize(to.SizeBytes) {
 			s.State, s.SizeBytes, s.Created = to.State, min(to.SizeBytes, next.SizeBytes), to.Created
 			s.Generation = min(to.Generation, next.Generation) // Incremental backups would miss the writes below a higher one.
 		}

@@ -25,11 +25,10 @@ type Report struct {
 // Plausible reports whether the numbers in a report are within the limits that Rebuild relies on.
 func Plausible(r *argonv1.FoundReplica) bool {
 	badID := func(id uint32) bool { return id == 0 || id >= maxFoundNumber }
-	badSize := func(n uint64) bool { return n == 0 || n > volume.MaxSize || n%volume.SectorSize != 0 }
 	badSnapshot := func(s *argonv1.Snapshot) bool {
-		return badID(s.GetId()) || badSize(s.GetSizeBytes()) || s.GetGeneration() >= maxGeneration
+		return badID(s.GetId()) || !volume.ValidSize(s.GetSizeBytes()) || s.GetGeneration() >= maxGeneration
 	}
-	return !badID(r.GetReplicaId()) && !badSize(r.GetSizeBytes()) &&
+	return !badID(r.GetReplicaId()) && volume.ValidSize(r.GetSizeBytes()) &&
 		r.GetSealedEpoch() < maxFoundNumber && r.GetRosterGeneration() < maxGeneration &&
 		len(r.GetSnapshots()) < layer.MaxLayers && !slices.ContainsFunc(r.GetSnapshots(), badSnapshot) &&
 		!slices.ContainsFunc(r.GetRosterReplicaIds(), badID)

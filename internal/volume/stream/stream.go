@@ -111,7 +111,7 @@ func (h Header) check() error {
 		}
 	}
 	switch {
-	case h.Size <= 0 || h.Size > volume.MaxSize || h.Size%volume.SectorSize != 0:
+	case !volume.ValidSize(uint64(h.Size)):
 		return fmt.Errorf("invalid volume size %d", h.Size)
 	case h.Snapshot.ID == 0 || h.VolumeID == "":
 		return errors.New("missing snapshot or volume ID")
