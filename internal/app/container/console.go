@@ -89,11 +89,11 @@ func (k *shimState) attach(l link.Conn) error {
 
 // openTerminal returns the main process's terminal, and a pipe with its output from now on.
 func (c *Container) openTerminal(ctx context.Context) (terminal, output *os.File, _ error) {
-	l, err := c.connect(ctx)
+	l, disconnect, err := c.connect(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer l.Close()
+	defer disconnect()
 	if err := l.Send(request{Op: opAttach}); err != nil {
 		return nil, nil, c.connError(ctx, err)
 	}

@@ -109,18 +109,20 @@ var ErrEnded = errors.New("container has exited")
 // dialInterval is the retry interval while the shim has not yet created its socket.
 const dialInterval = 5 * time.Millisecond
 
-// connect connects to the shim, waiting until it listens.
-func (c *Container) connect(ctx context.Context) (link.Conn, error) {
+// connect connects to the shim, waiting until it listens. The connection is closed when ctx ends, because a container can keep
+// its shim from responding. The caller must call disconnect.
+func (c *Container) connect(ctx context.Context) (_ link.Conn, disconnect func(), _ error) {
 	for {
 		l, err := dial(ctx, c.dir)
 		if err == nil {
-			return l, nil
+			stop := context.AfterFunc(ctx, func() { _ = l.Close() })
+			return l, func() { stop(); _ = l.Close() }, nil
 		}
 		select {
 		case <-c.done:
-			return link.Conn{}, c.exitError()
+			return link.Conn{}, nil, c.exitError()
 		case <-ctx.Done():
-			return link.Conn{}, fmt.Errorf("connect to shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
+			return link.Conn{}, nil, fmt.Errorf("connect to shim of container %s: %w", c.id, errors.Join(ctx.Err(), err))
 		case <-time.After(dialInterval):
 		}
 	}
@@ -142,12 +144,11 @@ func (c *Container) exitError() error {
 
 // call sends a request to the shim and waits for the response.
 func (c *Container) call(ctx context.Context, r request, files ...*os.File) (response, error) {
-	l, err := c.connect(ctx)
+	l, disconnect, err := c.connect(ctx)
 	if err != nil {
 		return response{}, err
 	}
-	defer l.Close()
-	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
+	defer disconnect()
 	if err := l.Send(r, files...); err != nil {
 		return response{}, c.connError(ctx, err)
 	}

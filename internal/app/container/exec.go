@@ -41,12 +41,11 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 	if len(o.Args) == 0 {
 		return c.attach(ctx, o)
 	}
-	l, err := c.connect(ctx)
+	l, disconnect, err := c.connect(ctx)
 	if err != nil {
 		return Exit{}, err
 	}
-	defer l.Close()
-	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
+	defer disconnect()
 	p := newExecStreams(o)
 	defer p.shutdown()
 	if o.Terminal == nil {

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/argon-cluster/argon/internal/app/container"
 )
 
@@ -182,6 +184,32 @@ func TestAttach(t *testing.T) {
 	other := shell("sleep 60")
 	if _, err := h.run(t, other).Exec(t.Context(), container.ExecOptions{}); err == nil || !strings.Contains(err.Error(), "without a terminal") {
 		t.Errorf("attach without a terminal: unexpected error %v", err)
+	}
+}
+
+// A shim shares its container's CPU limit, so the container can keep it from responding.
+func TestCallsToAStalledShimCanBeCanceled(t *testing.T) {
+	s := shell("sleep 60")
+	s.Terminal = true
+	c := newHost(t).run(t, s)
+	if err := unix.Kill(c.PID(), unix.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Kill(c.PID(), unix.SIGCONT)
+	for name, call := range map[string]func(context.Context) error{
+		"attach":  func(ctx context.Context) error { _, err := c.Exec(ctx, container.ExecOptions{}); return err },
+		"console": func(ctx context.Context) error { _, err := c.Attach(ctx); return err },
+		"exec": func(ctx context.Context) error {
+			_, err := c.Exec(ctx, container.ExecOptions{Args: []string{"true"}})
+			return err
+		},
+		"sync": c.Sync,
+	} {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		if err := call(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("%s: got %v, want the context's error", name, err)
+		}
+		cancel()
 	}
 }
 

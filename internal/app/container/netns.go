@@ -130,10 +130,10 @@ func (k *shimState) reserveUsers(dir string) (lock *os.File, err error) {
 
 // connectNetwork calls connect once the shim listens, because its network namespace is final by then.
 func (c *Container) connectNetwork(ctx context.Context, connect func(pid int) error) error {
-	l, err := c.connect(ctx)
+	_, disconnect, err := c.connect(ctx)
 	if err != nil {
 		return err
 	}
-	_ = l.Close()
+	disconnect()
 	return connect(c.pid)
 }

@@ -66,7 +66,8 @@ func Read(f *os.File, payload any) error {
 	return json.NewDecoder(io.NewSectionReader(f, 0, 1<<40)).Decode(payload)
 }
 
-// Send sends a message with attached files.
+// Send sends a message with attached files. The end of an os.Pipe arrives in blocking mode, as the programs in a container expect.
+// Other files keep their mode, because they share it with every process that has them open.
 func (l Conn) Send(v any, files ...*os.File) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -77,12 +78,7 @@ func (l Conn) Send(v any, files ...*os.File) error {
 	}
 	fds := make([]int, len(files))
 	for i, f := range files {
-		fds[i] = int(f.Fd())
-		// Make the descriptor blocking, because the programs that receive it expect blocking reads
-		// and writes.
-		if err := unix.SetNonblock(fds[i], false); err != nil {
-			return err
-		}
+		fds[i] = int(f.Fd()) // Fd undoes the non-blocking mode only if package os has set it.
 	}
 	_, err = fdpass.Send(l.UnixConn, data, fds...)
 	return err
