@@ -30,6 +30,8 @@ type Caller struct {
 	Address string
 	// ConfinedCert is set if the certificate is that of a server without the vote role.
 	ConfinedCert bool `json:"-"`
+	// Payer is the user to whose memory budget a voter attributes its call, or "". It confers no rights.
+	Payer string `json:"-"`
 	// By is the server that forwarded the call and vouches for the caller's identity. It is nil for
 	// a direct call.
 	By *Caller `json:"-"`

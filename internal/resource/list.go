@@ -48,7 +48,7 @@ func Page[T any](
 		}
 		m, _ := any(v).(proto.Message)
 		bytes += proto.Size(m) * viewExpansion
-		if err := budget.Reserve(ctx, bytes); err != nil {
+		if err := budget.Reserve(bytes); err != nil {
 			return nil, "", err
 		}
 		list, last = append(list, v), key

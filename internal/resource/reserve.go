@@ -12,15 +12,16 @@ import (
 // Budget charges the user who makes a call for the call's memory. It is safe for concurrent use.
 type Budget interface {
 	// Reserve raises the charge to at least the given bytes, until the call ends.
-	Reserve(ctx context.Context, bytes int) error
+	Reserve(bytes int) error
 	// ReserveSource adds a charge for the buffers of one of the many streams that a streaming call merges. The caller
-	// must call release, even after an error.
-	ReserveSource(ctx context.Context) (release func(), err error)
+	// must call release.
+	ReserveSource() (release func(), err error)
 }
 
 type budgetKey struct{}
 
-// WithBudget returns the context of a call whose memory is charged to b.
+// WithBudget returns the context of a call whose memory is charged to b, also on the servers to which it is forwarded.
+// A nil Budget has no limit.
 func WithBudget(ctx context.Context, b Budget) context.Context {
 	return context.WithValue(ctx, budgetKey{}, b)
 }
@@ -35,9 +36,9 @@ func BudgetOf(ctx context.Context) Budget {
 
 type unlimited struct{}
 
-func (unlimited) Reserve(context.Context, int) error { return nil }
+func (unlimited) Reserve(int) error { return nil }
 
-func (unlimited) ReserveSource(context.Context) (func(), error) { return func() {}, nil }
+func (unlimited) ReserveSource() (func(), error) { return func() {}, nil }
 
 // viewExpansion is the bytes of memory that a view needs for one encoded byte. An empty string takes 2 and 16.
 const viewExpansion = 8

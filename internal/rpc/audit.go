@@ -39,7 +39,10 @@ const auditTimeout = time.Second
 type auditedCall struct {
 	procedure string
 	// user and credential are determined before the call runs, because the call may revoke them.
-	user, credential  string
+	user, credential string
+	// payer is the user whose memory budget the call uses. It is empty for cluster admins, who have no limit, and for anonymous
+	// callers and a server's own calls, which have other limits.
+	payer             string
 	request, response any
 	err               error
 	// open is set for the entry that marks the start of a stream.
@@ -61,6 +64,9 @@ func (a *API) begin(ctx context.Context, procedure string, request any) auditedC
 		c.credential = "client " + caller.ID
 	case resource.Bearer:
 		c.credential = record.FormatEnum(st.Credentials.Get(caller.ID).GetType()) + " " + strings.ToLower(caller.ID)
+	}
+	if c.payer = caller.Payer; c.user != "" && !resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
+		c.payer = c.user
 	}
 	return c
 }

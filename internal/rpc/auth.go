@@ -46,6 +46,9 @@ func ForTLS(h http.Handler, identify func(tls.ConnectionState) (resource.Caller,
 				http.Error(w, "certificate does not belong to this cluster", http.StatusForbidden)
 				return
 			}
+			if c.Kind == resource.Server && !c.ConfinedCert {
+				c.Payer = r.Header.Get(payerHeader)
+			}
 			if c, err = originalCaller(c, r.Header.Get(callerHeader)); err != nil {
 				http.Error(w, err.Error(), http.StatusBadRequest)
 				return

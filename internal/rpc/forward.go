@@ -78,8 +78,8 @@ func (a *API) throughVoter(h http.Handler) http.Handler {
 		call := a.begin(r.Context(), r.URL.Path, nil)
 		if err == nil { // The voter stops counting a response once this server has buffered it.
 			var cost int
-			cost, err = a.charge(r.Context(), call.user, 0, peer.RelayWindow)
-			defer a.requestMemory.Release(call.user, cost)
+			cost, err = a.charge(call.payer, 0, peer.RelayWindow)
+			defer a.requestMemory.Release(call.payer, cost)
 		}
 		if err != nil {
 			call.err = err
@@ -130,7 +130,7 @@ func (a *API) forward(
 			r.Out.Header.Set(callerHeader, string(who))
 			r.Out.Trailer = nil // The voter closes the shared connection if there are many.
 			for _, name := range []string{
-				forwarded,               // The voter would take a client's mark for this server's.
+				forwarded, payerHeader, // The voter would take a client's marks for this server's.
 				"Expect",                // The transport would stop reading for all calls while it writes the 100 to this client.
 				"Connection", "Upgrade", // The transport would open a connection for this call alone.
 			} {

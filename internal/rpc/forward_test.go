@@ -2,6 +2,8 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -130,16 +132,43 @@ func TestForwardingDropsHarmfulHeaders(t *testing.T) {
 	w.must(w.view.Sync(t.Context()))
 	w.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // This sends the 100, if the request expects it.
-		if r.Header.Get(forwarded) != "" || r.Trailer != nil || r.ProtoMajor != 2 || ForwardedFor(r.Header) != "user" {
+		if r.Header.Get(forwarded)+r.Header.Get(payerHeader) != "" || r.Trailer != nil || r.ProtoMajor != 2 || ForwardedFor(r.Header) != "user" {
 			t.Errorf("the voter got the header %v and the trailer %v in %s", r.Header, r.Trailer, r.Proto)
 		}
 	}))
 	w.setPeers(onePeer{"A", w.listener})
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader("{}"))
-	r.Header = http.Header{forwarded: {"B"}, "Expect": {"100-continue"}, "Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+	r.Header = http.Header{forwarded: {"B"}, payerHeader: {"bob"}, "Expect": {"100-continue"}, "Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
 	r.Trailer = http.Header{"Sum": {"1"}}
 	New(w.local, w.env.Log).forward(informationless{httptest.NewRecorder(), t}, r, w.env, resource.Caller{Kind: resource.Admin},
 		func(_ http.ResponseWriter, _ *http.Request, err error) { t.Error(err) })
+}
+
+// A handler can outlive the call on the first server, so the server that runs it must charge the user too.
+func TestOtherServerChargesTheUser(t *testing.T) {
+	w := newTenants(t)
+	w.api.requestMemory.Acquire("alice", memoryBudget, memoryBudget)
+	for name, tc := range map[string]struct {
+		from    resource.Caller
+		payer   string
+		refused bool
+	}{
+		"a user without budget":     {resource.Caller{Kind: resource.Server}, "alice", true},
+		"another user":              {resource.Caller{Kind: resource.Server}, "bob", false},
+		"a confined server's claim": {resource.Caller{Kind: resource.Server, ConfinedCert: true}, "alice", false},
+		"a client's claim":          {resource.Caller{Kind: resource.Monitor}, "alice", false},
+	} {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil)
+		r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{}}}
+		forwarder{}.mark(resource.WithBudget(t.Context(), &callBudget{payer: tc.payer}), r.Header)
+		var err error
+		ForTLS(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			err = (&callBudget{api: w.api, payer: w.api.begin(r.Context(), "", nil).payer}).Reserve(minCallCost)
+		}), func(tls.ConnectionState) (resource.Caller, error) { return tc.from, nil }).ServeHTTP(httptest.NewRecorder(), r)
+		if (err != nil) != tc.refused {
+			t.Errorf("%s: got %v, want refused = %t", name, err, tc.refused)
+		}
+	}
 }
 
 // informationless fails the test if it gets an informational response.

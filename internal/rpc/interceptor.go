@@ -43,7 +43,7 @@ func (i interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		if err == nil {
 			err = checkRequest(ctx, req.Peer(), c.request)
 		}
-		budget := &callBudget{api: i.api, user: c.user}
+		budget := &callBudget{api: i.api, payer: c.payer}
 		defer budget.release()
 		if err == nil {
 			err = budget.reserveRequest(ctx, c)
@@ -81,7 +81,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 		ctx = resource.WithEffects(ctx)
 		c := i.api.begin(ctx, conn.Spec().Procedure, nil)
 		if c.err = i.admit(ctx, c.procedure); c.err == nil {
-			budget := &callBudget{api: i.api, user: c.user}
+			budget := &callBudget{api: i.api, payer: c.payer}
 			defer budget.release()
 			checked := &checkedStream{conn, ctx, func(first any) error {
 				c.request = first
@@ -92,7 +92,7 @@ func (i interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) con
 				return budget.reserveRequest(ctx, c)
 			}}
 			ctx := resource.WithBudget(ctx, budget)
-			c.err = panics.Catch(func() error { return next(ctx, i.api.meterWatch(ctx, c, checked)) })
+			c.err = panics.Catch(func() error { return next(ctx, i.api.meterWatch(c, checked)) })
 		} else if c.user != "" {
 			c.request = firstRequest(conn) // The audit entry names the object of the denied call.
 		}

@@ -16,6 +16,10 @@ import (
 // forwarded is the header that marks a call as forwarded. Its value is the forwarding server's ID.
 const forwarded = "Argon-Forwarded"
 
+// payerHeader names the user whose call has caused a forwarded call. The other server charges that user until its own handler has
+// returned, which can be long after the user has canceled the call.
+const payerHeader = "Argon-Payer"
+
 // Peers reaches the API of other servers.
 type Peers = peer.Directory
 
@@ -53,11 +57,14 @@ func (f forwarder) Peer(serverID string) (peerv1connect.PeerServiceClient, error
 	return c, fromConnect(err)
 }
 
-// mark marks a call as forwarded, and keeps the project and the pins of the original call.
+// mark marks a call as forwarded, and keeps the project, the pins and the payer of the original call.
 func (f forwarder) mark(ctx context.Context, header http.Header) {
 	header.Set(forwarded, f.self)
 	header.Set(client.ProjectHeader, resource.ProjectFrom(ctx))
 	writePins(ctx, header)
+	if b, ok := resource.BudgetOf(ctx).(*callBudget); ok {
+		header.Set(payerHeader, b.payer)
+	}
 }
 
 func (f forwarder) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

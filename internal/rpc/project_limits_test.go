@@ -15,6 +15,7 @@ import (
 	"github.com/argon-cluster/argon/internal/auth/tenancy"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/cluster/peer"
 	"github.com/argon-cluster/argon/internal/cluster/peerlimit"
 	"github.com/argon-cluster/argon/internal/image"
 	"github.com/argon-cluster/argon/internal/resource"
@@ -217,6 +218,26 @@ func TestEachLogCountsTowardTheBudget(t *testing.T) {
 	w.api.requestMemory.Release("operator", 2*minCallCost)
 	for range 10 { // Each call must release its share.
 		operator.ok("ReadAppLog", `{"name": "web"}`)
+	}
+}
+
+func TestLaterSourcesTakeOverTheCharge(t *testing.T) {
+	const charged = maxCallCost / peer.RelayWindow
+	b := &callBudget{api: &API{}, payer: "alice"}
+	var releases []func()
+	for range 2 * charged {
+		release, err := b.ReserveSource()
+		if err != nil {
+			t.Fatal(err)
+		}
+		releases = append(releases, release)
+	}
+	for i, release := range releases {
+		release()
+		used := min(len(releases)-i-1, charged) * peer.RelayWindow
+		if b.api.requestMemory.Acquire("alice", 0, used-1) || !b.api.requestMemory.Acquire("alice", 0, used) {
+			t.Fatalf("after %d sources have ended, the charge is not %d", i+1, used)
+		}
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"path"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -50,7 +49,7 @@ func callCost(request proto.Message) int {
 		parses = true
 	case *argonv1.ListDocumentsRequest: // It encodes a whole project before reserveResponse can refuse.
 		return maxCallCost
-	case *argonv1.ScreenshotRequest: // The machine's server keeps the whole picture, and charges nothing for a forwarded call.
+	case *argonv1.ScreenshotRequest: // The handler keeps the whole picture.
 		return maxCallCost
 	case *argonv1.CreateResourceRequest, *argonv1.UpdateResourceRequest:
 		parses = kind == catalog.KindMachine // It may have cloud-init data.
@@ -63,12 +62,12 @@ func callCost(request proto.Message) int {
 
 // callBudget implements resource.Budget for one call.
 type callBudget struct {
-	api  *API
-	user string
-	// sources counts the open sources of ReserveSource.
-	sources atomic.Int64
+	api   *API
+	payer string
 
 	mu sync.Mutex
+	// sources counts the open sources of ReserveSource.
+	sources int
 	// reserved is the largest amount that Reserve has granted, and charged is what it has taken from the user's budget.
 	reserved, charged int
 }
@@ -85,18 +84,18 @@ func (b *callBudget) reserveRequest(ctx context.Context, c auditedCall) error {
 			cost = max(cost, min(resource.ViewBytes(st, app), maxCharge))
 		}
 	}
-	return b.Reserve(ctx, cost)
+	return b.Reserve(cost)
 }
 
 // Reserve implements resource.Budget.
-func (b *callBudget) Reserve(ctx context.Context, bytes int) error {
+func (b *callBudget) Reserve(bytes int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if bytes <= b.reserved {
 		return nil
 	}
 	bytes = (bytes + minCallCost - 1) / minCallCost * minCallCost // Rounding up saves a charge for each item of a list.
-	more, err := b.api.charge(ctx, b.user, b.reserved, bytes)
+	more, err := b.api.charge(b.payer, b.reserved, bytes)
 	if err == nil {
 		b.reserved, b.charged = bytes, b.charged+more
 	}
@@ -105,50 +104,55 @@ func (b *callBudget) Reserve(ctx context.Context, bytes int) error {
 
 // ReserveSource implements resource.Budget. Sources beyond maxCallCost are free, so that a user can still read a few large
 // apps at once.
-func (b *callBudget) ReserveSource(ctx context.Context) (release func(), err error) {
-	var cost int
-	if b.sources.Add(1) <= maxCallCost/peer.RelayWindow {
-		cost, err = b.api.charge(ctx, b.user, 0, peer.RelayWindow)
+func (b *callBudget) ReserveSource() (release func(), err error) {
+	const maxCharged = maxCallCost / peer.RelayWindow
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sources < maxCharged {
+		if _, err := b.api.charge(b.payer, 0, peer.RelayWindow); err != nil {
+			return nil, err
+		}
 	}
+	b.sources++
 	return func() {
-		b.sources.Add(-1)
-		b.api.requestMemory.Release(b.user, cost)
-	}, err
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if b.sources--; b.sources < maxCharged {
+			b.api.requestMemory.Release(b.payer, peer.RelayWindow)
+		}
+	}, nil
 }
 
 // release returns what Reserve has charged, when the call ends.
 func (b *callBudget) release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.api.requestMemory.Release(b.user, b.charged)
+	b.api.requestMemory.Release(b.payer, b.charged)
 	b.reserved, b.charged = math.MaxInt, 0 // Nothing would release a later charge.
 }
 
 // charge raises one charge to a user's budget from "had" to cost, and returns the amount that it has added.
-// Cluster admins have no limit. Servers and anonymous callers have limits of their own.
-func (a *API) charge(ctx context.Context, user string, had, cost int) (added int, _ error) {
-	env := a.local.Env()
-	if env == nil || user == "" || resource.CallerFrom(ctx).Kind == resource.Server ||
-		resource.IsClusterAdmin(ctx, env.CachedState(ctx)) {
+func (a *API) charge(payer string, had, cost int) (added int, _ error) {
+	if payer == "" {
 		return 0, nil
 	}
 	if cost > maxCharge {
 		return 0, resource.Errorf(resource.ReasonTooMany, "the response is too large: use a filter or a smaller page")
 	}
-	if !a.requestMemory.Acquire(user, cost-had, memoryBudget) {
+	if !a.requestMemory.Acquire(payer, cost-had, memoryBudget) {
 		return 0, resource.Errorf(resource.ReasonTooMany, "too many of your requests are in progress on this server: try again")
 	}
 	return cost - had, nil
 }
 
 // chargeResponse charges for the encoding of a response. That of a mutation is never refused, and has only one resource.
-func (a *API) chargeResponse(ctx context.Context, c auditedCall, response any) (cost int, err error) {
+func (a *API) chargeResponse(c auditedCall, response any) (cost int, err error) {
 	m, _ := response.(proto.Message) // A stream sends nil to flush its headers.
 	cost = proto.Size(m) * messageExpansion
 	if cost <= minCallCost || permissionOf(c.procedure).GetVerb() != argonv1.Verb_VERB_READ {
 		return 0, nil
 	}
-	return a.charge(ctx, c.user, 0, cost)
+	return a.charge(c.payer, 0, cost)
 }
 
 type releaseKey struct{}
@@ -165,24 +169,24 @@ func releaseResponses(h http.Handler) http.Handler {
 
 // reserveResponse charges the response of a unary call until it has been written.
 func (a *API) reserveResponse(ctx context.Context, c auditedCall, response any) error {
-	cost, err := a.chargeResponse(ctx, c, response)
+	cost, err := a.chargeResponse(c, response)
 	if cost > 0 {
-		*ctx.Value(releaseKey{}).(*func()) = func() { a.requestMemory.Release(c.user, cost) }
+		*ctx.Value(releaseKey{}).(*func()) = func() { a.requestMemory.Release(c.payer, cost) }
 	}
 	return err
 }
 
 // meterWatch charges each message of a watch until it has been written. Other streams send chunks of a fixed size.
-func (a *API) meterWatch(ctx context.Context, c auditedCall, conn connect.StreamingHandlerConn) connect.StreamingHandlerConn {
+func (a *API) meterWatch(c auditedCall, conn connect.StreamingHandlerConn) connect.StreamingHandlerConn {
 	if !strings.HasPrefix(path.Base(c.procedure), "Watch") {
 		return conn
 	}
 	return meteredStream{conn, func(m any) error {
-		cost, err := a.chargeResponse(ctx, c, m)
+		cost, err := a.chargeResponse(c, m)
 		if err != nil {
 			return err
 		}
-		defer a.requestMemory.Release(c.user, cost)
+		defer a.requestMemory.Release(c.payer, cost)
 		return conn.Send(m)
 	}}
 }

@@ -146,12 +146,13 @@ func readInstanceLog(
 	ctx context.Context, env *resource.Env, m *catalogv1.Machine, at string, req *argonv1.ReadAppLogRequest,
 	send func(*argonv1.ReadAppLogResponse) error,
 ) error {
-	release, err := resource.BudgetOf(ctx).ReserveSource(ctx)
+	release, err := resource.BudgetOf(ctx).ReserveSource()
+	if err != nil {
+		return err
+	}
 	defer release()
 	st := env.View.State()
 	switch {
-	case err != nil:
-		return err
 	case at == "":
 		return nil
 	case at == env.ServerID:
@@ -167,7 +168,7 @@ func readInstanceLog(
 	}
 	one := proto.CloneOf(req)
 	one.Instance = m.GetInstanceOf().GetNumber()
-	stream, err := there.ReadAppLog(ctx, one)
+	stream, err := there.ReadAppLog(resource.WithBudget(ctx, nil), one) // No budget would cover the instances of a large app.
 	if err != nil {
 		return err
 	}

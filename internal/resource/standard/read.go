@@ -52,7 +52,7 @@ func get(ctx context.Context, st *catalog.State, k Kind, name string) (schema.Ob
 		return nil, scope.ErrNotAssigned(ref)
 	}
 	r := k.lookup(st, name)
-	if err := resource.BudgetOf(ctx).Reserve(ctx, resource.ViewBytes(st, r)); err != nil {
+	if err := resource.BudgetOf(ctx).Reserve(resource.ViewBytes(st, r)); err != nil {
 		return nil, err
 	}
 	shown := k.Resource(st, resource.RightsOf(ctx, st), r)
@@ -97,7 +97,7 @@ func (s Service) list(
 				if !selected(r) || !k.lists(r) || !scope.Has(resource.ObjectRef{Kind: k.Name(), Key: r.GetMeta().GetId()}) {
 					continue
 				}
-				if refused = resource.BudgetOf(ctx).Reserve(ctx, resource.ViewBytes(st, r)); refused != nil {
+				if refused = resource.BudgetOf(ctx).Reserve(resource.ViewBytes(st, r)); refused != nil {
 					return
 				}
 				if shown := k.Resource(st, caller, r); shown != nil && selected(shown) && !yield(shown) {
