@@ -2,11 +2,15 @@ package app
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -66,8 +70,8 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 		return containerdriver.Service{}, fmt.Errorf("unknown instance %s", instanceID)
 	}
 	who := identify(st, c)
-	dir := filepath.Join(guestDir, "argon")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	dir, socketDir, err := makeServiceDirs(guestDir)
+	if err != nil {
 		return containerdriver.Service{}, err
 	}
 	client := bus.Client{InstanceID: instanceID, Account: appplan.Account(st, c)}
@@ -76,7 +80,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 		bus.SocketName:      func(ctx context.Context, l net.Listener) error { return s.messages.Serve(ctx, l, client) },
 	}
 	service := containerdriver.Service{
-		Dir: dir, Path: services.Dir, Environment: who.Environment(),
+		Dir: dir, Path: services.Dir, SocketDir: socketDir, Environment: who.Environment(),
 		Ports: map[uint16]string{services.LocalPort: services.SocketName, bus.LocalPort: bus.SocketName},
 	}
 	if c.GetSpec().GetContainer().GetApiAccess() {
@@ -98,6 +102,9 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 			return containerdriver.Service{}, err
 		}
 	}
+	if socketDir != dir {
+		service.Sockets = slices.Sorted(maps.Keys(sockets))
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	log := s.o.Log.With("app", who.App, "instance", who.Index)
@@ -106,7 +113,7 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 	}))
 	service.Stop = func() { cancel(); serving.Wait() }
 	for name, serve := range sockets {
-		socket, err := nofollow.Listen(filepath.Join(dir, name))
+		socket, err := nofollow.Listen(filepath.Join(socketDir, name))
 		if err != nil {
 			service.Stop()
 			return containerdriver.Service{}, err
@@ -118,6 +125,20 @@ func (s *Services) ServeInstance(_ context.Context, guestDir, instanceID string)
 		})
 	}
 	return service, nil
+}
+
+// makeServiceDirs creates the directory that a container sees, and the one with the daemon's sockets. They are the same for a
+// container that was started before shims relayed sockets.
+func makeServiceDirs(guestDir string) (dir, socketDir string, err error) {
+	dir, socketDir = filepath.Join(guestDir, "argon"), filepath.Join(guestDir, "relay")
+	_, dirErr := os.Stat(dir)
+	if _, err := os.Stat(socketDir); dirErr == nil && errors.Is(err, fs.ErrNotExist) {
+		return dir, dir, nil
+	}
+	if err := os.MkdirAll(socketDir, 0o755); err != nil {
+		return "", "", err
+	}
+	return dir, socketDir, os.MkdirAll(dir, 0o755)
 }
 
 // identify returns the identity that is exposed to an instance.

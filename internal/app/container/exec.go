@@ -119,6 +119,26 @@ func (p *execStreams) pipes() error {
 	return nil
 }
 
+// relay is like pipes, for the shim. It copies from and to the daemon's pipes, and closes them. The daemon must share no pipe with
+// a container, which could keep the pipe locked with splice(2). Not even SIGKILL would then end the daemon.
+func (p *execStreams) relay(daemons []*os.File) error {
+	defer link.CloseAll(daemons)
+	if len(daemons) != link.MaxFiles {
+		return io.ErrUnexpectedEOF
+	}
+	for _, f := range daemons {
+		own, err := pollable(f)
+		if err != nil {
+			return err
+		}
+		p.ours = append(p.ours, own)
+	}
+	// The wrappers keep io.Copy from using a system call that locks both pipes.
+	p.opts.Stdin = struct{ io.ReadCloser }{p.ours[0]}
+	p.opts.Stdout, p.opts.Stderr = struct{ io.Writer }{p.ours[1]}, struct{ io.Writer }{p.ours[2]}
+	return p.pipes()
+}
+
 func (p *execStreams) copyInput(in *os.File) {
 	if p.opts.Stdin != nil {
 		_, _ = io.Copy(in, p.opts.Stdin) // the command need not read all its input
@@ -164,9 +184,9 @@ func pollable(f *os.File) (*os.File, error) {
 		err = unix.SetNonblock(fd, true)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("dup the terminal's file descriptor: %w", err)
+		return nil, fmt.Errorf("dup file descriptor: %w", err)
 	}
-	return os.NewFile(uintptr(fd), "terminal"), nil
+	return os.NewFile(uintptr(fd), f.Name()), nil
 }
 
 // resize forwards window size changes to the terminal.

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -210,6 +212,29 @@ func TestCallsToAStalledShimCanBeCanceled(t *testing.T) {
 			t.Errorf("%s: got %v, want the context's error", name, err)
 		}
 		cancel()
+	}
+}
+
+// A container could keep a shared pipe locked.
+func TestCallerSharesNoPipeWithACommand(t *testing.T) {
+	c := newHost(t).run(t, shell("sleep 60"))
+	input, typed := io.Pipe()
+	var out syncBuffer
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer typed.Close()
+	running.Go(func() {
+		const script = "stat -L -c 'pipe:[%i]' /proc/$$/fd/0 /proc/$$/fd/1 /proc/$$/fd/2; cat"
+		if _, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"sh", "-c", script}, Stdin: input, Stdout: &out}); err != nil {
+			t.Error(err)
+		}
+	})
+	eventually(t, "the command names its pipes", func() bool { return strings.Count(out.String(), "pipe:") == 3 })
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
+	for _, fd := range descriptors {
+		if file, err := os.Readlink(fd); err == nil && strings.Contains(out.String(), file) {
+			t.Errorf("the command has the caller's %s", file)
+		}
 	}
 }
 

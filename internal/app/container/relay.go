@@ -12,9 +12,10 @@ import (
 	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
-// This file exposes host sockets as TCP ports on the container's loopback interface.
+// This file connects a container to the daemon's sockets. A container must not connect to them directly, because it could send
+// a file descriptor whose last close blocks. The kernel would close it on a thread of the daemon, which not even SIGKILL would end.
 
-// relay is the TCP listener for one forwarded port of a container (see Relay).
+// relay is the listener for one Relay.
 type relay struct {
 	net.Listener
 	socket string
@@ -23,16 +24,23 @@ type relay struct {
 // openRelays opens all listeners, so that they are ready when the main process starts.
 func openRelays(wanted []Relay) (list []relay, err error) {
 	for _, r := range wanted {
-		l, err := net.Listen("tcp4", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(r.Port))))
+		l, err := r.listen()
 		if err != nil {
 			for _, r := range list {
 				_ = r.Close()
 			}
-			return nil, fmt.Errorf("listen on the container's loopback port for a forwarded socket: %w", err)
+			return nil, fmt.Errorf("listen for a forwarded socket: %w", err)
 		}
 		list = append(list, relay{l, r.Socket})
 	}
 	return list, nil
+}
+
+func (r Relay) listen() (net.Listener, error) {
+	if r.Path != "" {
+		return nofollow.Listen(r.Path)
+	}
+	return net.Listen("tcp4", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(r.Port))))
 }
 
 // serve forwards connections to the socket until ctx is done. Connections are closed if the socket

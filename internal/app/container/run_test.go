@@ -20,6 +20,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/fdpass"
 	"github.com/argon-cluster/argon/internal/host/proc"
 )
 
@@ -348,4 +349,31 @@ func TestRelay(t *testing.T) {
 	_ = first.Close()
 	answer("second")
 	eventually(t, "the second socket responds", func() bool { return strings.Contains(h.log(t, "a"), "out second") })
+}
+
+func TestRelayPassesNoDescriptors(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir, s := t.TempDir(), shell("sleep 60")
+	r := container.Relay{Path: filepath.Join(dir, "in"), Socket: filepath.Join(dir, "out")}
+	daemon, err := net.ListenUnix("unix", &net.UnixAddr{Name: r.Socket})
+	must(err)
+	defer daemon.Close()
+	s.Relays = []container.Relay{r}
+	newHost(t).run(t, s)
+	client, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: r.Path})
+	must(err)
+	defer client.Close()
+	_, err = fdpass.Send(client, []byte("x"), 0)
+	must(err)
+	conn, err := daemon.AcceptUnix()
+	must(err)
+	defer conn.Close()
+	if m, err := fdpass.Receive(conn, make([]byte, 1), 1); err != nil || m.N != 1 || len(m.Files) > 0 {
+		t.Errorf("got %+v, %v; want one byte and no file", m, err)
+	}
 }

@@ -1,8 +1,9 @@
 package container
 
 import (
+	"cmp"
+	"context"
 	"errors"
-	"io"
 	"net"
 	"os"
 	"slices"
@@ -102,11 +103,18 @@ func (k *shimState) handle(l link.Conn) {
 // exec runs a command in the container for the client on l, and kills the command if the client
 // disconnects.
 func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, error) {
-	one, terminal, err := k.startExec(e, files)
+	streams := newExecStreams(ExecOptions{})
+	defer streams.shutdown()
+	if !e.Terminal {
+		if err := streams.relay(files); err != nil {
+			return nil, err
+		}
+	}
+	one, terminal, err := k.startExec(e, streams.theirs)
 	if err != nil {
 		return nil, err
 	}
-	link.CloseAll(files)
+	link.CloseAll(streams.theirs)
 	if terminal != nil {
 		err = l.Send(response{}, terminal)
 		_ = terminal.Close()
@@ -116,14 +124,18 @@ func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, 
 	if err != nil {
 		killCommand(one)
 	}
+	wanted, abandon := context.WithCancel(context.Background())
+	defer abandon()
 	var listening sync.WaitGroup
 	listening.Go(func() {
+		defer abandon()
 		for {
 			var r request
 			more, err := l.Receive(&r)
 			link.CloseAll(more)
 			if err != nil {
 				killCommand(one)
+				_ = backoff.Sleep(wanted, watcherTimeout) // If the container has exited, the client still reads the last output.
 				return
 			}
 			if r.Op == opSignal {
@@ -132,6 +144,8 @@ func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, 
 		}
 	})
 	state, err := one.Wait()
+	err = cmp.Or(err, streams.drain(wanted))
+	abandon()
 	_ = l.CloseRead()
 	listening.Wait()
 	if err != nil {
@@ -163,9 +177,6 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 	}
 	if e.Terminal {
 		return k.runc.Exec(p, [3]*os.File{})
-	}
-	if len(files) != link.MaxFiles {
-		return nil, nil, io.ErrUnexpectedEOF
 	}
 	if err := k.users.Chown(who, files...); err != nil {
 		return nil, nil, err

@@ -49,7 +49,7 @@ type Spec struct {
 	// Files nor Env is written to disk, except for writable files. If there is no /etc/hosts, a default
 	// one defines localhost.
 	Files []File `json:"files,omitempty"`
-	// Relays forward TCP ports to unix sockets, for programs that cannot use unix sockets directly.
+	// Relays give the container access to unix sockets of the daemon.
 	Relays []Relay `json:"relays,omitempty"`
 	// Limits apply to all processes in the container combined.
 	Limits cgroup.Limits `json:"limits,omitzero"`
@@ -141,9 +141,11 @@ type File struct {
 	App string `json:"app,omitempty"`
 }
 
-// Relay forwards a TCP port on a container's 127.0.0.1 to a unix socket on the host.
+// Relay forwards a TCP port on a container's 127.0.0.1, or a unix socket that it can see, to a unix socket on the host.
 type Relay struct {
 	Port uint16 `json:"port"`
+	// Path, if set, replaces Port. It is the absolute path on the host of a socket that the shim creates for one of the Mounts.
+	Path string `json:"path,omitempty"`
 	// Socket is the absolute path on the host. It must not be a link, and the container must not
 	// be able to rename the directories above it.
 	Socket string `json:"socket"`

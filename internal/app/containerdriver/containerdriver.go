@@ -56,8 +56,11 @@ type Service struct {
 	// Mounts are additional mounts for the guest.
 	Mounts      []container.Mount
 	Environment []string
-	// Ports maps the guest's loopback ports to the sockets in Dir that they forward to.
-	Ports map[uint16]string
+	// SocketDir holds the daemon's sockets. Sockets names those that appear in Dir, and Ports maps the guest's loopback ports to
+	// those that they forward to.
+	SocketDir string
+	Sockets   []string
+	Ports     map[uint16]string
 	// FileServer is true if the guest is the file server of a share.
 	FileServer bool
 	// ServerMount, if set, is the path on the server at which the guest's only share is mounted too.
@@ -208,7 +211,10 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		service.Ports = nil // All of the server's processes could use the relays.
 	}
 	for port, socket := range service.Ports {
-		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.Dir, socket)})
+		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.SocketDir, socket)})
+	}
+	for _, name := range service.Sockets {
+		is.Relays = append(is.Relays, container.Relay{Path: filepath.Join(service.Dir, name), Socket: filepath.Join(service.SocketDir, name)})
 	}
 	for _, m := range s.Container.Mounts {
 		if m.Disk < len(s.Disks) {

@@ -1,6 +1,5 @@
 // Package link is the transport between the processes that manage a container. It sends JSON
-// packets over a unix socket, with attached file descriptors. Because descriptors are passed, a
-// command's input and output need not be copied through the managing processes.
+// packets over a unix socket, with attached file descriptors.
 //
 // The messages themselves are defined in package container.
 package link
