@@ -64,6 +64,8 @@ type Reconciler struct {
 	dirs       Dirs
 	drivers    hypervisor.Registry
 	startLimit int
+	// lastStart holds the time of the last start in each project. Only a Pass uses it.
+	lastStart map[string]time.Time
 
 	table       *guestTable
 	launcher    *launcher
@@ -88,7 +90,7 @@ func New(env reconcile.Env, jobs *reconcile.Runner, o Options) *Reconciler {
 	pauses := pauseLimit(cmp.Or(o.PauseTimeout, time.Minute))
 	return &Reconciler{
 		Env: env, jobs: jobs, ports: o.Ports, dirs: o.Dirs, drivers: o.Hypervisors, startLimit: o.StartLimit,
-		table: t, launcher: l, hotplug: hp,
+		table: t, launcher: l, hotplug: hp, lastStart: map[string]time.Time{},
 		monitor: &monitor{Env: env, table: t},
 		migrations: &migrations{
 			Env: env, table: t, launcher: l, hotplug: hp, pauses: pauses,

@@ -17,13 +17,28 @@ import (
 // kernel use a full CPU during their first seconds.
 const BootTime = 2 * time.Second
 
-// admitStarts returns the waiting machines that may start now, highest priority first and then
-// oldest first. The limit argument is the maximum number of guests that may start within BootTime,
-// or zero for no limit. The begun argument holds the last start times of the machines that are not
-// waiting.
-func admitStarts(waiting []string, priority func(id string) int, begun []time.Time, limit int, now time.Time) []string {
-	waiting = slices.Sorted(slices.Values(waiting)) // IDs sort in creation order.
-	slices.SortStableFunc(waiting, func(a, b string) int { return cmp.Compare(priority(b), priority(a)) })
+// turnMemory is how long a project's last start affects its place in the queue.
+const turnMemory = 10 * time.Minute
+
+// orderStarts sorts the waiting machines so that projects take turns, and none can keep the others from starting theirs. The
+// project whose last start is oldest goes first. Otherwise the order is by priority, and then by age.
+func orderStarts(waiting []*catalogv1.Machine, lastStart map[string]time.Time) {
+	slices.SortFunc(waiting, func(a, b *catalogv1.Machine) int { // IDs sort in creation order.
+		return cmp.Or(cmp.Compare(record.Priority(b), record.Priority(a)), cmp.Compare(a.GetMeta().GetId(), b.GetMeta().GetId()))
+	})
+	turn, queued := map[*catalogv1.Machine]int{}, map[string]int{}
+	for _, m := range waiting {
+		turn[m] = queued[m.GetMeta().GetProject()]
+		queued[m.GetMeta().GetProject()]++
+	}
+	slices.SortStableFunc(waiting, func(a, b *catalogv1.Machine) int {
+		return cmp.Or(cmp.Compare(turn[a], turn[b]), lastStart[a.GetMeta().GetProject()].Compare(lastStart[b.GetMeta().GetProject()]))
+	})
+}
+
+// admitStarts returns the first waiting machines, which may start now. The limit argument is the maximum number of guests that may
+// start within BootTime, or zero for no limit. The begun argument holds the last start times of the machines that are not waiting.
+func admitStarts[M any](waiting []M, begun []time.Time, limit int, now time.Time) []M {
 	if limit == 0 {
 		return waiting
 	}
@@ -49,10 +64,15 @@ func (p *Pass) planStarts() {
 			begun = append(begun, local.lastStart)
 		}
 	}
-	waiting := slices.Collect(maps.Keys(p.starts))
-	priority := func(id string) int { return record.Priority(p.plan.State.Machines.Get(id)) }
-	for _, id := range admitStarts(waiting, priority, begun, p.rc.startLimit, p.plan.Now) {
-		p.rc.table.machines[id].lastStart = p.plan.Now
+	var waiting []*catalogv1.Machine
+	for id := range p.starts {
+		waiting = append(waiting, p.plan.State.Machines.Get(id))
+	}
+	maps.DeleteFunc(p.rc.lastStart, func(_ string, at time.Time) bool { return p.plan.Now.Sub(at) > turnMemory })
+	orderStarts(waiting, p.rc.lastStart)
+	for _, m := range admitStarts(waiting, begun, p.rc.startLimit, p.plan.Now) {
+		id := m.GetMeta().GetId()
+		p.rc.table.machines[id].lastStart, p.rc.lastStart[m.GetMeta().GetProject()] = p.plan.Now, p.plan.Now
 		p.plan.Add("machine/"+id, p.starts[id])
 	}
 }

@@ -3,10 +3,14 @@ package machine
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // For any arrival pattern, at most limit machines start within BootTime, the oldest start first,
@@ -29,7 +33,8 @@ func TestAdmitStarts(t *testing.T) {
 				others = append(others, at)
 			}
 			now := now
-			chosen := admitStarts(waiting, samePriority, others, limit, now)
+			slices.Sort(waiting)
+			chosen := slices.Clone(admitStarts(waiting, others, limit, now))
 			for _, id := range chosen {
 				begun[id] = now
 			}
@@ -48,16 +53,32 @@ func TestAdmitStarts(t *testing.T) {
 			}
 		}
 	})
-	if got := admitStarts([]string{"b", "a"}, samePriority, nil, 0, time.Now()); !slices.Equal(got, []string{"a", "b"}) {
+	if got := admitStarts([]string{"a", "b"}, nil, 0, time.Now()); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("without a limit: %v", got)
 	}
 }
 
-func samePriority(string) int { return 0 }
-
-func TestAdmitStartsByPriority(t *testing.T) {
-	priority := func(id string) int { return map[string]int{"a": -1, "d": 1}[id] }
-	if got, want := admitStarts([]string{"a", "c", "b", "d"}, priority, nil, 2, time.Now()), []string{"d", "b"}; !slices.Equal(got, want) {
-		t.Errorf("admitted %v, want %v", got, want)
+func TestOrderStarts(t *testing.T) {
+	priorities := map[byte]argonv1.Priority{'-': argonv1.Priority_PRIORITY_LOW, '+': argonv1.Priority_PRIORITY_HIGH}
+	// Each word has the ID of a machine, its project and its priority.
+	for name, tc := range map[string]struct{ waiting, startedLast, want string }{
+		"by priority, and then by age":       {"1a- 3a= 2a= 4a+", "", "4a+ 2a= 3a= 1a-"},
+		"projects take turns":                {"1a+ 2a+ 3a+ 4b- 5b-", "", "1a+ 4b- 2a+ 5b- 3a+"},
+		"a project that has just had a turn": {"1a+ 2a+ 3b-", "a", "3b- 1a+ 2a+"},
+	} {
+		var waiting []*catalogv1.Machine
+		for word := range strings.FieldsSeq(tc.waiting) {
+			waiting = append(waiting, &catalogv1.Machine{
+				Meta: &argonv1.Meta{Id: word, Project: word[1:2]}, Spec: &argonv1.MachineSpec{Priority: priorities[word[2]]},
+			})
+		}
+		orderStarts(waiting, map[string]time.Time{tc.startedLast: time.Now()})
+		var got []string
+		for _, m := range waiting {
+			got = append(got, m.GetMeta().GetId())
+		}
+		if strings.Join(got, " ") != tc.want {
+			t.Errorf("%s: got %v, want %s", name, got, tc.want)
+		}
 	}
 }
