@@ -9,6 +9,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/argon-cluster/argon/internal/host/filetree"
+	"github.com/argon-cluster/argon/internal/host/splice"
 )
 
 // Because of DNS name compression, a parsed message can occupy 500 times its wire size in memory.
@@ -55,8 +56,9 @@ func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close()
+	defer splice.Reset(conn.Conn) // In the state TIME_WAIT, a TCP connection would keep one of the server's ports.
 	if edns := q.IsEdns0(); edns != nil {
+		edns.Option = nil                                        // They are meant for one hop, and a resolver may trust this server's claim of a client's subnet.
 		edns.SetUDPSize(min(edns.UDPSize(), dns.DefaultMsgSize)) // The buffer is held while the resolver waits.
 		conn.UDPSize = edns.UDPSize()
 	}

@@ -2,9 +2,11 @@ package dns
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -72,6 +74,39 @@ func TestExchangeReturnsReplyUnparsed(t *testing.T) {
 	}
 	if size := query.IsEdns0().UDPSize(); size != dns.DefaultMsgSize {
 		t.Errorf("the query allowed a reply of %d bytes, want %d", size, dns.DefaultMsgSize)
+	}
+}
+
+// A reset leaves no socket in the state TIME_WAIT.
+func TestExchangeSendsNoOptionsAndResetsItsConnection(t *testing.T) {
+	resolver, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer resolver.Close()
+	serving.Go(func() {
+		accepted, err := resolver.Accept()
+		if err != nil {
+			return
+		}
+		conn := dns.Conn{Conn: accepted}
+		defer conn.Close()
+		q, err := conn.ReadMsg()
+		if err != nil || len(q.IsEdns0().Option) > 0 || !q.IsEdns0().Do() {
+			t.Errorf("the resolver got %v, %v", q, err)
+			return
+		}
+		_ = conn.WriteMsg(new(dns.Msg).SetReply(q))
+		if _, err := conn.ReadMsg(); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("the connection ended with %v", err)
+		}
+	})
+	query := new(dns.Msg).SetQuestion("example.org.", dns.TypeA).SetEdns0(dns.DefaultMsgSize, true)
+	query.IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 32, Address: net.IPv4(10, 1, 2, 3)}}
+	if _, err := exchange("tcp", resolver.Addr().String(), query); err != nil {
+		t.Error(err)
 	}
 }
 

@@ -124,6 +124,37 @@ func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
 	}
 }
 
+// The machine sends an error and then a ping. A raw socket gets what has passed the filter.
+func TestServerAcceptsNoErrorsFromMachines(t *testing.T) {
+	w := newTestbed6(t)
+	w.apply()
+	for _, tc := range []struct {
+		network, gateway  string
+		unreachable, ping byte
+	}{{"ip4:icmp", "10.7.0.1", 3, 8}, {"ip6:ipv6-icmp", gateway6, 1, 128}} {
+		var server net.PacketConn
+		w.server.Do(func() (err error) {
+			server, err = net.ListenPacket(tc.network, tc.gateway)
+			return err
+		})
+		defer server.Close()
+		w.machine.Do(func() error {
+			conn, err := net.Dial(tc.network, tc.gateway)
+			if err != nil {
+				return err
+			}
+			_, errorErr := conn.Write(append([]byte{tc.unreachable}, make([]byte, 63)...))
+			_, pingErr := conn.Write(append([]byte{tc.ping}, make([]byte, 63)...))
+			return errors.Join(errorErr, pingErr, conn.Close(), server.SetDeadline(time.Now().Add(timeout)))
+		})
+		for message := make([]byte, 1500); message[0] != tc.ping; {
+			if _, _, err := server.ReadFrom(message); err != nil || message[0] == tc.unreachable {
+				t.Fatalf("%s: the server got type %d: %v", tc.network, message[0], err)
+			}
+		}
+	}
+}
+
 func TestDHCPStaysInItsNetwork(t *testing.T) {
 	w := newTestbed(t)
 	w.apply()
