@@ -38,6 +38,8 @@ type brokerTable struct {
 type runningBroker struct {
 	// control passes the broker one socket for each connection.
 	control *net.UnixConn
+	// sending has an element while a socket is being passed. That sender owns the deadline of control.
+	sending chan struct{}
 	cancel  context.CancelFunc
 	// The connections and idle fields are guarded by brokerTable.mu. The timer runs while there are no connections.
 	connections int
@@ -45,25 +47,34 @@ type runningBroker struct {
 }
 
 // open returns a new connection to the client's broker. The caller must close it and call release.
-func (t *brokerTable) open(client Client) (conn net.Conn, release func(), err error) {
+func (t *brokerTable) open(ctx context.Context, client Client) (conn net.Conn, release func(), err error) {
 	b, err := t.acquire(client.Project())
 	if err != nil {
 		return nil, nil, err
 	}
-	if conn, err = b.dial(client); err != nil {
+	if conn, err = b.dial(ctx, client); err != nil {
 		t.release(b)
 		return nil, nil, err
 	}
 	return conn, func() { t.release(b) }, nil
 }
 
-func (b *runningBroker) dial(client Client) (net.Conn, error) {
+func (b *runningBroker) dial(ctx context.Context, client Client) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, headerTimeout)
+	defer cancel()
+	select {
+	case b.sending <- struct{}{}:
+		defer func() { <-b.sending }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	ours, theirs, err := fdpass.Pair(unix.SOCK_STREAM)
 	if err != nil {
 		return nil, err
 	}
 	defer theirs.Close()
-	_ = b.control.SetWriteDeadline(time.Now().Add(headerTimeout)) // Send reports a closed socket.
+	deadline, _ := ctx.Deadline()
+	_ = b.control.SetWriteDeadline(deadline) // Send reports a closed socket.
 	if err = writeHeader(ours, client); err == nil {
 		_, err = fdpass.Send(b.control, []byte{0}, int(theirs.Fd()))
 	}
@@ -101,7 +112,7 @@ func (t *brokerTable) start(project string) (*runningBroker, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	b := &runningBroker{control: control, cancel: cancel}
+	b := &runningBroker{control: control, sending: make(chan struct{}, 1), cancel: cancel}
 	b.idle = time.AfterFunc(brokerIdleTimeout, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()

@@ -109,7 +109,7 @@ func (r *Router) route(ctx context.Context, conn net.Conn, client Client) error 
 
 // connect carries a connection to a broker on this server.
 func (r *Router) connect(ctx context.Context, conn net.Conn, client Client) error {
-	broker, release, err := r.brokers.open(client)
+	broker, release, err := r.brokers.open(ctx, client)
 	if err != nil {
 		return r.unavailable(ctx, fmt.Errorf("connect to the message broker: %w", err))
 	}
