@@ -27,7 +27,7 @@ import (
 
 const (
 	orderTimeout = 5 * time.Minute
-	// maxOrders limits the concurrent orders from each source.
+	// maxOrders limits the concurrent orders from each source. Beyond it, each project can still have one, and so can the console.
 	maxOrders = 4
 	// checkInterval bounds the time between passes, because the wall clock may be stepped.
 	checkInterval = time.Hour
@@ -120,7 +120,7 @@ func (l *loop) step(ctx context.Context, st *catalog.State) (delay time.Duration
 	requests := requestsOf(st)
 	l.forgetChanged(requests)
 	delay = checkInterval
-	for name, r := range requests { // The random order keeps one project's hosts from holding up the others.
+	for name, r := range requests {
 		a := cmp.Or(l.attempts[name], &attempts{request: r})
 		l.attempts[name] = a
 		c, err := l.Load(ctx, webcert.Secret(st, name))
@@ -147,15 +147,21 @@ func (l *loop) forgetChanged(requests map[string]request) {
 	}
 }
 
-// start begins an order, unless it or too many others are in progress. The end of each order causes another step.
-func (l *loop) start(ctx context.Context, a *attempts) {
-	running := 0
+// mayStart reports whether an order is not in progress yet, and has a free slot.
+func (l *loop) mayStart(a *attempts) bool {
+	running, projectHasOne := 0, false
 	for _, other := range l.attempts {
 		if other.cancel != nil && other.request.source == a.request.source {
 			running++
+			projectHasOne = projectHasOne || other.request.project == a.request.project
 		}
 	}
-	if a.cancel != nil || running >= maxOrders && !a.request.isConsole() {
+	return a.cancel == nil && (running < maxOrders || !projectHasOne)
+}
+
+// start begins an order if it may. The end of each order causes another step.
+func (l *loop) start(ctx context.Context, a *attempts) {
+	if !l.mayStart(a) {
 		return
 	}
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)

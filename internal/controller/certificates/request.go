@@ -28,7 +28,9 @@ const clusterCAOrigin, uploadOrigin = "cluster-ca:", "upload:"
 type request struct {
 	// secret is the name of the internal secret for the certificate.
 	secret, host string
-	source       argonv1.CertificateSource
+	// project is the key of the project that has the host's routes. For the console, it is record.InternalProject.
+	project string
+	source  argonv1.CertificateSource
 	// origin is the webcert.Certificate.Origin that the certificate must have.
 	origin                  string
 	directory, email, caPEM string
@@ -47,10 +49,12 @@ func requestsOf(st *catalog.State) map[string]request {
 	all := map[string]request{}
 	for route := range st.Routes.Values() {
 		r := routeRequest(st, route.GetSpec().GetHost())
+		r.project = route.GetMeta().GetProject()
 		all[r.secret] = r
 	}
 	if set := st.Cluster.GetSettings(); consoleip.UsesACME(set) {
 		r := acmeRequest(st, webcert.ConsoleSecret, set.GetConsoleName())
+		r.project = record.InternalProject
 		r.challengeAt = fmt.Sprint(set.GetConsoleIp(), " ", consoleip.ChallengePort(set), st.Routes.Len() > 0)
 		all[r.secret] = r
 	}

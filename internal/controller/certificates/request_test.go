@@ -3,6 +3,8 @@ package certificates
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,5 +57,28 @@ func TestOnlyFailuresAtTheCAWaitLong(t *testing.T) {
 		if a.finish(err, now); a.retryAt.After(now.Add(time.Minute)) != long || a.problem != err.Error() {
 			t.Errorf("%v: the next order is after %v, with the problem %q", err, a.retryAt.Sub(now), a.problem)
 		}
+	}
+}
+
+func TestOneProjectCannotHoldUpTheOrdersOfOthers(t *testing.T) {
+	st := catalog.NewState()
+	st.Cluster = &argonv1.Cluster{Settings: &argonv1.Settings{AcmeDirectory: "https://ca", ConsoleName: "console.example"}}
+	for _, project := range []string{"busy", "quiet"} {
+		for i := range 2 * maxOrders {
+			host := fmt.Sprintf("%d.%s.example", i, project)
+			st.Routes.Put(host, &catalogv1.Route{Meta: &argonv1.Meta{Id: host, Project: project}, Spec: &argonv1.RouteSpec{Host: host}})
+		}
+	}
+	l, started := &loop{attempts: map[string]*attempts{}}, map[string]int{}
+	for _, domain := range []string{"busy.example", "quiet.example", "console.example"} {
+		for name, r := range requestsOf(st) {
+			if a := (&attempts{request: r}); strings.HasSuffix(r.host, domain) && l.mayStart(a) {
+				l.attempts[name], a.cancel = a, func() {}
+				started[domain]++
+			}
+		}
+	}
+	if want := map[string]int{"busy.example": maxOrders, "quiet.example": 1, "console.example": 1}; !maps.Equal(started, want) {
+		t.Errorf("started %v, want %v", started, want)
 	}
 }
