@@ -40,6 +40,13 @@ func TestRouteGrants(t *testing.T) {
 	w.root.in("shop").ok("DeleteResource", `{"kind": "route", "name": "admins"}`)
 	editor.fails("used by route shop/a", "DeleteResource", `{"kind": "app", "name": "site"}`)
 	w.root.fails("another project", "CreateResource", "{%s}", route("b", "www.example.com", "/b", web))
+	w.root.ok("CreateResource", "{%s}", route("wildcard", "*.example.com", "", web))
+	editor.fails("wildcard route of another project", "CreateResource", "{%s}", route("b", "login.example.com", "", site))
+	editor.ok("UpdateResource", "{%s}", route("a", "www.example.com", "/c", site))
+	w.root.create("domain", "login.example.com", `{"projects": ["shop"]}`)
+	editor.ok("CreateResource", "{%s}", route("b", "login.example.com", "", site))
+	editor.ok("DeleteResource", `{"kind": "route", "name": "b"}`)
+	w.root.ok("DeleteResource", `{"kind": "route", "name": "wildcard"}`)
 
 	if res := editor.ok("ListResources", `{"kind": "domain"}`); !res.has("shop/a") || res.has("private") || res.has("duckdns") {
 		t.Errorf("got %s, want only the granted domain, without its settings", res)

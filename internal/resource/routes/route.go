@@ -57,11 +57,24 @@ func checkGrant(ctx context.Context, w standard.Write, old, r *catalogv1.Route) 
 				host, record.ProjectName(project)).Suggest(resource.Remedy(resource.ActionList, catalog.KindDomain, ""))
 		}
 	}
+	if host := r.GetSpec().GetHost(); takesFromWildcard(w.State, host) {
+		return resource.Errorf(resource.ReasonInUse, "a wildcard route of another project serves %.253s: ask a cluster admin to create the route", host)
+	}
 	if old == nil && len(slices.Collect(w.State.Routes.InProject())) >= maxRoutes {
 		return resource.Errorf(resource.ReasonTooMany, "project %s: only a cluster admin may create more than %d routes",
 			record.ProjectName(project), maxRoutes)
 	}
 	return nil
+}
+
+// takesFromWildcard reports whether a new route for a host would take its requests from another project's wildcard route. A domain
+// with the host's own name permits that.
+func takesFromWildcard(st *catalog.State, host string) bool {
+	if st.DomainOf(host).GetMeta().GetName() == host || len(slices.Collect(st.RoutesOfHost(host))) > 0 {
+		return false
+	}
+	_, parent, _ := strings.Cut(host, ".")
+	return slices.ContainsFunc(slices.Collect(st.RoutesOfHost("*."+parent)), func(r *catalogv1.Route) bool { return !st.Owns(r) })
 }
 
 func normalize(_ context.Context, _ *catalog.State, r *catalogv1.Route) error {
