@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -30,9 +31,9 @@ func (o *output) openConsole(terminal *os.File) (*console, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &console{terminal: own, watchers: map[*os.File]bool{}}
+	s := &console{terminal: own[0], watchers: map[*os.File]bool{}}
 	o.reading.Go(func() {
-		o.read(io.TeeReader(own, s), Stdout)
+		o.read(io.TeeReader(own[0], s), Stdout)
 		s.shutdown()
 	})
 	return s, nil
@@ -67,95 +68,79 @@ func (s *console) shutdown() {
 	_ = s.terminal.Close()
 }
 
-// attach sends the main process's terminal to a client.
-func (k *shimState) attach(l link.Conn) error {
-	s := k.console
-	if s == nil {
-		return errors.New("cannot attach: container was started without a terminal")
-	}
+// watch sends the output from now on to a duplicate of w, and returns a duplicate of the terminal.
+func (s *console) watch(w *os.File) (terminal *os.File, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.watchers == nil {
-		return errors.New("cannot attach: the container's main process has exited")
+		return nil, errors.New("cannot attach: the container's main process has exited")
 	}
-	outputPipe, w, err := os.Pipe()
+	own, err := pollable(s.terminal, w)
+	if err != nil {
+		return nil, err
+	}
+	s.watchers[own[1]] = true
+	return own[0], nil
+}
+
+// attach connects a client's pipes to the main process's terminal, until the client disconnects or the process exits.
+func (k *shimState) attach(l link.Conn, files []*os.File) error {
+	if k.console == nil {
+		return errors.New("cannot attach: container was started without a terminal")
+	}
+	daemon, err := takePipes(files)
 	if err != nil {
 		return err
 	}
-	defer outputPipe.Close()
-	s.watchers[w] = true
-	return l.Send(response{Status: k.state()}, s.terminal, outputPipe)
-}
-
-// openTerminal returns the main process's terminal, and a pipe with its output from now on.
-func (c *Container) openTerminal(ctx context.Context) (terminal, output *os.File, _ error) {
-	l, disconnect, err := c.connect(ctx)
+	terminal, err := k.console.watch(daemon[1])
 	if err != nil {
-		return nil, nil, err
+		link.CloseAll(daemon)
+		return err
 	}
-	defer disconnect()
-	if err := l.Send(request{Op: opAttach}); err != nil {
-		return nil, nil, c.connError(ctx, err)
+	link.CloseAll(daemon[1:])
+	typed := make(chan struct{})
+	go func() {
+		defer close(typed)
+		copyPlainly(terminal, daemon[0])
+	}()
+	if l.Send(response{}) == nil {
+		applySizes(l, terminal)
 	}
-	_, files, err := c.receive(ctx, l)
-	if err != nil {
-		return nil, nil, err
+	select { // The client's last input may still be in the pipe.
+	case <-typed:
+	case <-k.exited:
+	case <-time.After(watcherTimeout):
 	}
-	if len(files) != 2 {
-		link.CloseAll(files)
-		return nil, nil, errNoTerminal
-	}
-	return files[0], files[1], nil
+	link.CloseAll([]*os.File{terminal, daemon[0]})
+	<-typed
+	return nil
 }
 
 // Terminal is a connection to the main process's terminal.
-type Terminal struct{ input, output *os.File }
+type Terminal struct{ session *session }
 
-// Attach connects to the main process's terminal. Reads return io.EOF after the process has exited, and after the
-// caller has fallen behind for watcherTimeout.
+// Attach connects to the main process's terminal. ctx bounds only the connecting. Reads return io.EOF after the process has
+// exited, and after the caller has fallen behind for watcherTimeout.
 func (c *Container) Attach(ctx context.Context) (*Terminal, error) {
-	terminal, output, err := c.openTerminal(ctx)
+	attached, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, cancel)()
+	s, err := c.openSession(attached, request{Op: opAttach})
 	if err != nil {
-		return nil, err
+		return nil, cmp.Or(ctx.Err(), err)
 	}
-	defer link.CloseAll([]*os.File{terminal, output})
-	t := &Terminal{}
-	if t.input, err = pollable(terminal); err != nil {
-		return nil, err
-	}
-	if t.output, err = pollable(output); err != nil {
-		return nil, errors.Join(err, t.input.Close())
-	}
-	return t, nil
+	return &Terminal{s}, nil
 }
 
-func (t *Terminal) Read(p []byte) (int, error)  { return t.output.Read(p) }
-func (t *Terminal) Write(p []byte) (int, error) { return t.input.Write(p) }
+func (t *Terminal) Read(p []byte) (int, error)  { return t.session.pipes[1].Read(p) }
+func (t *Terminal) Write(p []byte) (int, error) { return t.session.pipes[0].Write(p) }
 
 // SetWriteDeadline limits the wait for the process to accept input.
-func (t *Terminal) SetWriteDeadline(at time.Time) error { return t.input.SetWriteDeadline(at) }
+func (t *Terminal) SetWriteDeadline(at time.Time) error {
+	return t.session.pipes[0].SetWriteDeadline(at)
+}
 
 // Close detaches from the terminal, and unblocks Read and Write.
-func (t *Terminal) Close() error { return errors.Join(t.input.Close(), t.output.Close()) }
-
-// attach connects the caller to the main process's terminal until ctx is done or the process exits.
-func (c *Container) attach(ctx context.Context, o ExecOptions) (Exit, error) {
-	terminal, output, err := c.openTerminal(ctx)
-	if err != nil {
-		return Exit{}, err
-	}
-	p := newExecStreams(o)
-	defer p.shutdown()
-	if err := p.terminal(terminal, output); err != nil {
-		return Exit{}, err
-	}
-	if err := p.drain(ctx); err != nil {
-		return Exit{}, err
-	}
-	select {
-	case <-c.done:
-		return c.Exit()
-	case <-ctx.Done():
-		return Exit{}, ctx.Err()
-	}
+func (t *Terminal) Close() error {
+	t.session.close()
+	return nil
 }

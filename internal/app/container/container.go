@@ -152,22 +152,21 @@ func (c *Container) call(ctx context.Context, r request, files ...*os.File) (res
 	if err := l.Send(r, files...); err != nil {
 		return response{}, c.connError(ctx, err)
 	}
-	a, _, err := c.receive(ctx, l)
-	return a, err
+	return c.receive(ctx, l)
 }
 
 // receive waits for a response from the shim.
-func (c *Container) receive(ctx context.Context, l link.Conn) (response, []*os.File, error) {
+func (c *Container) receive(ctx context.Context, l link.Conn) (response, error) {
 	var a response
 	files, err := l.Receive(&a)
 	if err != nil {
-		return a, nil, c.connError(ctx, err)
+		return a, c.connError(ctx, err)
 	}
+	link.CloseAll(files)
 	if a.Error != "" {
-		link.CloseAll(files)
-		return a, nil, errors.New(a.Error)
+		return a, errors.New(a.Error)
 	}
-	return a, files, nil
+	return a, nil
 }
 
 // connError returns the error for a broken connection to the shim. The usual cause is that the

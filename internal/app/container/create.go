@@ -124,7 +124,7 @@ func (k *shimState) requestCreate(u *setupHelper, dir string, o ShimConfig) (mad
 		err = errors.New(made.Error)
 	}
 	if err == nil && len(files) == 0 {
-		err = errNoTerminal
+		err = errors.New("no terminal was allocated for the process")
 	}
 	if err == nil {
 		k.main, err = os.FindProcess(made.PID)

@@ -2,13 +2,10 @@ package container
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"sync"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
@@ -38,202 +35,104 @@ type Size struct{ Columns, Rows uint16 }
 // Exec runs a command in the container and returns its exit status once all its output has been
 // delivered. When ctx is done, the command is killed and the main process keeps running.
 func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
+	s, err := c.openSession(ctx, o.request())
+	if err != nil {
+		return Exit{}, err
+	}
+	var resizing sync.WaitGroup
+	defer resizing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	copying := copyStreams(s.pipes, o.Stdin, o.Stdout, o.Stderr)
+	defer copying.stop()
+	defer s.close()
+	resizing.Go(func() { s.sendSizes(ctx, o.Terminal) })
 	if len(o.Args) == 0 {
-		return c.attach(ctx, o)
+		return c.awaitAttached(ctx, copying)
 	}
-	l, disconnect, err := c.connect(ctx)
-	if err != nil {
-		return Exit{}, err
-	}
-	defer disconnect()
-	p := newExecStreams(o)
-	defer p.shutdown()
-	if o.Terminal == nil {
-		if err := p.pipes(); err != nil {
-			return Exit{}, err
-		}
-	}
-	e := runc.Command{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
-	err = l.Send(request{Op: opExec, Exec: &e}, p.theirs...)
-	link.CloseAll(p.theirs)
-	if err != nil {
-		return Exit{}, c.connError(ctx, err)
-	}
-	_, files, err := c.receive(ctx, l)
-	if err != nil {
-		return Exit{}, err
-	}
-	if o.Terminal != nil {
-		if len(files) != 1 {
-			link.CloseAll(files)
-			return Exit{}, errNoTerminal
-		}
-		if err := p.terminal(files[0], files[0]); err != nil {
-			return Exit{}, err
-		}
-	}
-	a, _, err := c.receive(ctx, l)
+	a, err := c.receive(ctx, s.link)
 	if err != nil {
 		return Exit{}, err
 	}
 	if a.Exit == nil {
 		return Exit{}, fmt.Errorf("container %s: command exited without an exit status", c.id)
 	}
-	return *a.Exit, p.drain(ctx)
+	return *a.Exit, copying.drain(ctx)
 }
 
-// execStreams connects a command's standard streams to those of the caller.
-type execStreams struct {
-	opts ExecOptions
-	// The "ours" field holds this process's ends of the pipes, or the terminal if the command has
-	// one. The "theirs" field holds the command's ends of the pipes.
-	ours, theirs []*os.File
-	outputs      sync.WaitGroup
-	helpers      sync.WaitGroup
-	stop         chan struct{}
-}
-
-func newExecStreams(o ExecOptions) *execStreams {
-	return &execStreams{opts: o, stop: make(chan struct{})}
-}
-
-// pipes creates a pipe for each standard stream.
-func (p *execStreams) pipes() error {
-	theirs, in, err := os.Pipe()
-	if err != nil {
-		return fmt.Errorf("create stdin pipe: %w", err)
+func (o ExecOptions) request() request {
+	e := &runc.Command{Args: o.Args, Env: o.Env, WorkDir: o.WorkDir, User: o.User, Terminal: o.Terminal != nil}
+	switch {
+	case len(o.Args) == 0:
+		return request{Op: opAttach}
+	case e.Terminal:
+		return request{Op: opExecTerminal, Exec: e}
 	}
-	p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, in)
-	p.helpers.Go(func() {
-		p.copyInput(in)
-		_ = in.Close() // signals EOF to the command
-	})
-	for _, to := range []io.Writer{p.opts.Stdout, p.opts.Stderr} {
-		out, theirs, err := os.Pipe()
+	return request{Op: opExec, Exec: e}
+}
+
+// awaitAttached waits until the main process has exited, and its output has been delivered.
+func (c *Container) awaitAttached(ctx context.Context, copying *streamCopy) (Exit, error) {
+	if err := copying.drain(ctx); err != nil {
+		return Exit{}, err
+	}
+	select {
+	case <-c.done:
+		return c.Exit()
+	case <-ctx.Done():
+		return Exit{}, ctx.Err()
+	}
+}
+
+// session is the daemon's connection to a command, or to the main process's terminal.
+type session struct {
+	link       link.Conn
+	disconnect func()
+	// pipes holds the daemon's ends of the pipes for stdin, stdout and stderr.
+	pipes []*os.File
+}
+
+// openSession sends a request that has pipes attached, and waits for the first response. The session is disconnected when ctx
+// ends. The caller must call close.
+func (c *Container) openSession(ctx context.Context, r request) (_ *session, err error) {
+	s := &session{}
+	if s.link, s.disconnect, err = c.connect(ctx); err != nil {
+		return nil, err
+	}
+	defer func() {
 		if err != nil {
-			return fmt.Errorf("create output pipe: %w", err)
+			s.close()
 		}
-		p.theirs, p.ours = append(p.theirs, theirs), append(p.ours, out)
-		p.outputs.Go(func() { copyOutput(out, to) })
+	}()
+	var theirs []*os.File
+	if s.pipes, theirs, err = newPipes(); err != nil {
+		return nil, err
 	}
-	return nil
+	defer link.CloseAll(theirs)
+	if err := s.link.Send(r, theirs...); err != nil {
+		return nil, c.connError(ctx, err)
+	}
+	if _, err := c.receive(ctx, s.link); err != nil {
+		return nil, err
+	}
+	return s, nil
 }
 
-// relay is like pipes, for the shim. It copies from and to the daemon's pipes, and closes them. The daemon must share no pipe with
-// a container, which could keep the pipe locked with splice(2). Not even SIGKILL would then end the daemon.
-func (p *execStreams) relay(daemons []*os.File) error {
-	defer link.CloseAll(daemons)
-	if len(daemons) != link.MaxFiles {
-		return io.ErrUnexpectedEOF
-	}
-	for _, f := range daemons {
-		own, err := pollable(f)
-		if err != nil {
-			return err
-		}
-		p.ours = append(p.ours, own)
-	}
-	// The wrappers keep io.Copy from using a system call that locks both pipes.
-	p.opts.Stdin = struct{ io.ReadCloser }{p.ours[0]}
-	p.opts.Stdout, p.opts.Stderr = struct{ io.Writer }{p.ours[1]}, struct{ io.Writer }{p.ours[2]}
-	return p.pipes()
+func (s *session) close() {
+	s.disconnect()
+	link.CloseAll(s.pipes)
 }
 
-func (p *execStreams) copyInput(in *os.File) {
-	if p.opts.Stdin != nil {
-		_, _ = io.Copy(in, p.opts.Stdin) // the command need not read all its input
-	}
-}
-
-// copyOutput copies a command's output to a writer. Output that cannot be written is discarded, so
-// that the command does not block.
-func copyOutput(from *os.File, to io.Writer) {
-	if to != nil {
-		_, _ = io.Copy(to, from)
-	}
-	_, _ = io.Copy(io.Discard, from)
-}
-
-// errNoTerminal indicates that the shim did not send the requested terminal.
-var errNoTerminal = errors.New("no terminal was allocated for the process")
-
-// terminal connects the caller's streams to a terminal. Input and window size changes are written
-// to the first file, and output is read from the second.
-func (p *execStreams) terminal(terminal, outputFile *os.File) error {
-	defer link.CloseAll([]*os.File{terminal, outputFile})
-	in, err := pollable(terminal)
-	if err != nil {
-		return err
-	}
-	p.ours = append(p.ours, in)
-	out, err := pollable(outputFile)
-	if err != nil {
-		return err
-	}
-	p.ours = append(p.ours, out)
-	p.helpers.Go(func() { p.copyInput(in) })
-	p.outputs.Go(func() { copyOutput(out, p.opts.Stdout) })
-	p.helpers.Go(func() { p.resize(in) })
-	return nil
-}
-
-// pollable returns a non-blocking duplicate of f, on which Close interrupts Read.
-func pollable(f *os.File) (*os.File, error) {
-	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err == nil {
-		err = unix.SetNonblock(fd, true)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("dup file descriptor: %w", err)
-	}
-	return os.NewFile(uintptr(fd), f.Name()), nil
-}
-
-// resize forwards window size changes to the terminal.
-func (p *execStreams) resize(t *os.File) {
-	raw, err := t.SyscallConn()
-	if err != nil {
-		return
-	}
+// sendSizes forwards changes of the window size until ctx ends.
+func (s *session) sendSizes(ctx context.Context, sizes <-chan Size) {
 	for {
 		select {
-		case <-p.stop:
+		case <-ctx.Done():
 			return
-		case size, more := <-p.opts.Terminal:
-			if !more {
+		case size, more := <-sizes:
+			if !more || s.link.Send(request{Op: opResize, Size: size}) != nil {
 				return
 			}
-			_ = raw.Control(func(fd uintptr) {
-				_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: size.Columns, Row: size.Rows})
-			})
 		}
 	}
-}
-
-// drain waits until all output has been delivered, including that of processes that the command
-// left running.
-func (p *execStreams) drain(ctx context.Context) error {
-	all := make(chan struct{})
-	p.helpers.Go(func() {
-		p.outputs.Wait()
-		close(all)
-	})
-	select {
-	case <-all:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("wait for command output: %w", ctx.Err())
-	}
-}
-
-// shutdown closes all files and waits for the copying goroutines.
-func (p *execStreams) shutdown() {
-	close(p.stop)
-	if p.opts.Stdin != nil {
-		_ = p.opts.Stdin.Close()
-	}
-	link.CloseAll(p.ours)
-	link.CloseAll(p.theirs)
-	p.helpers.Wait()
-	p.outputs.Wait()
 }

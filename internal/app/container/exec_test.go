@@ -238,6 +238,33 @@ func TestCallerSharesNoPipeWithACommand(t *testing.T) {
 	}
 }
 
+// A container could keep a shared terminal from closing.
+func TestCallerHasNoTerminalOfAContainer(t *testing.T) {
+	s := shell("sleep 60")
+	s.Terminal = true
+	c := newHost(t).run(t, s)
+	console, err := c.Attach(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer console.Close()
+	var out syncBuffer
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	running.Go(func() {
+		_, _ = c.Exec(ctx, container.ExecOptions{Args: []string{"sh", "-c", "tty; cat"}, Stdout: &out, Terminal: make(chan container.Size)})
+	})
+	eventually(t, "the command names its terminal", func() bool { return strings.Contains(out.String(), "/dev/pts") })
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
+	for _, fd := range descriptors {
+		if file, _ := os.Readlink(fd); strings.HasSuffix(file, "/ptmx") {
+			t.Errorf("the caller has %s open", file)
+		}
+	}
+}
+
 // syncBuffer collects output that a test reads while it is being written.
 type syncBuffer struct {
 	mu   sync.Mutex

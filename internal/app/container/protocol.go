@@ -14,8 +14,7 @@ import (
 )
 
 // This file defines the protocol between the daemon and the shim. A connection carries one request
-// and its responses. Each message is a JSON packet with attached file descriptors, so a command's
-// input and output bypass the shim.
+// and its responses. Each message is a JSON packet with attached file descriptors.
 
 // op identifies the operation that the daemon requests.
 type op string
@@ -25,7 +24,6 @@ const (
 	opInit      op = "order"
 	opState     op = "state"
 	opStart     op = "start"
-	opSignal    op = "signal"
 	opTerminate op = "end"
 	opStop      op = "stop"
 	opExec      op = "exec"
@@ -33,19 +31,22 @@ const (
 	opSync      op = "sync"
 	// opFiles carries new content for the container's files.
 	opFiles op = "files"
-	// opAttach returns two files: the main process's terminal, and a pipe with its output.
-	opAttach op = "attach"
+	// opExecTerminal is like opExec, but gives the command a terminal. opAttach connects to the terminal of the main process.
+	opExecTerminal op = "exec-terminal"
+	opAttach       op = "attach-pipes"
+	// opResize can follow opExecTerminal or opAttach on the same connection. It has no response.
+	opResize op = "resize"
 )
 
-// request is the first message on a connection to the shim. An opExec request has the command's
-// stdin, stdout and stderr attached. If the command uses a terminal, the request has no attached
-// files, and the response carries the terminal.
+// request is a message to the shim. The requests opExec, opExecTerminal and opAttach have pipes for stdin, stdout and stderr
+// attached.
 type request struct {
 	Op op `json:"op"`
 	// Signal is the signal number.
 	Signal int           `json:"signal,omitempty"`
 	Grace  time.Duration `json:"grace,omitempty"`
 	Exec   *runc.Command `json:"exec,omitempty"`
+	Size   Size          `json:"size,omitzero"`
 	// Volume is a Mount's Source, and Bytes is its new size.
 	Volume string `json:"volume,omitempty"`
 	Bytes  int64  `json:"bytes,omitempty"`

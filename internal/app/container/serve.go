@@ -61,8 +61,6 @@ func (k *shimState) handle(l link.Conn) {
 	case opState:
 	case opStart:
 		err = k.start()
-	case opSignal:
-		err = k.signal(unix.Signal(r.Signal))
 	case opTerminate:
 		err = k.terminate()
 	case opStop:
@@ -79,10 +77,10 @@ func (k *shimState) handle(l link.Conn) {
 			err = k.updateFiles(wanted, unix.Signal(r.Signal))
 		}
 	case opAttach:
-		if err = k.attach(l); err == nil {
+		if err = k.attach(l, files); err == nil {
 			return
 		}
-	case opExec:
+	case opExec, opExecTerminal:
 		if r.Exec == nil {
 			err = errors.New("exec request has no command")
 			break
@@ -103,48 +101,32 @@ func (k *shimState) handle(l link.Conn) {
 // exec runs a command in the container for the client on l, and kills the command if the client
 // disconnects.
 func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, error) {
-	streams := newExecStreams(ExecOptions{})
-	defer streams.shutdown()
-	if !e.Terminal {
-		if err := streams.relay(files); err != nil {
-			return nil, err
-		}
-	}
-	one, terminal, err := k.startExec(e, streams.theirs)
+	daemon, err := takePipes(files)
 	if err != nil {
 		return nil, err
 	}
-	link.CloseAll(streams.theirs)
-	if terminal != nil {
-		err = l.Send(response{}, terminal)
-		_ = terminal.Close()
-	} else {
-		err = l.Send(response{})
-	}
+	one, command, err := k.startCommand(e)
 	if err != nil {
-		killCommand(one)
+		link.CloseAll(daemon)
+		return nil, err
 	}
+	copying := copyStreams(command, daemon[0], daemon[1], daemon[2])
+	defer func() {
+		link.CloseAll(daemon)
+		copying.stop()
+	}()
 	wanted, abandon := context.WithCancel(context.Background())
-	defer abandon()
 	var listening sync.WaitGroup
 	listening.Go(func() {
 		defer abandon()
-		for {
-			var r request
-			more, err := l.Receive(&r)
-			link.CloseAll(more)
-			if err != nil {
-				killCommand(one)
-				_ = backoff.Sleep(wanted, watcherTimeout) // If the container has exited, the client still reads the last output.
-				return
-			}
-			if r.Op == opSignal {
-				_ = one.Signal(unix.Signal(r.Signal))
-			}
+		if l.Send(response{}) == nil {
+			applySizes(l, command[1])
 		}
+		killCommand(one)
+		_ = backoff.Sleep(wanted, watcherTimeout) // If the container has exited, the client still reads the last output.
 	})
 	state, err := one.Wait()
-	err = cmp.Or(err, streams.drain(wanted))
+	err = cmp.Or(err, copying.drain(wanted))
 	abandon()
 	_ = l.CloseRead()
 	listening.Wait()
@@ -153,6 +135,51 @@ func (k *shimState) exec(l link.Conn, e runc.Command, files []*os.File) (*Exit, 
 	}
 	exit := exitOf(state)
 	return &exit, nil
+}
+
+// takePipes closes the three pipes of a request, and returns pollable duplicates.
+func takePipes(files []*os.File) ([]*os.File, error) {
+	defer link.CloseAll(files)
+	if len(files) != link.MaxFiles {
+		return nil, errors.New("the container's shim is newer than the server; restart the container")
+	}
+	return pollable(files...)
+}
+
+// applySizes applies the client's opResize requests to a terminal, until the client disconnects.
+func applySizes(l link.Conn, terminal *os.File) {
+	raw, err := terminal.SyscallConn()
+	for err == nil {
+		var r request
+		var files []*os.File
+		if files, err = l.Receive(&r); r.Op == opResize {
+			_ = raw.Control(func(fd uintptr) { // The command may have exited.
+				_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: r.Size.Columns, Row: r.Size.Rows})
+			})
+		}
+		link.CloseAll(files)
+	}
+}
+
+// startCommand starts a command, and returns the files for copyStreams.
+func (k *shimState) startCommand(e runc.Command) (one *os.Process, command []*os.File, err error) {
+	command, theirs, err := newPipes()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer link.CloseAll(theirs)
+	one, terminal, err := k.startExec(e, theirs)
+	if err != nil || terminal != nil {
+		link.CloseAll(command)
+	}
+	if terminal != nil {
+		defer terminal.Close()
+		if command, err = pollable(terminal, terminal); err != nil {
+			killCommand(one)
+			_, _ = one.Wait()
+		}
+	}
+	return one, command, err
 }
 
 // startExec starts an additional process in the container. The environment, working directory and
