@@ -37,12 +37,12 @@ func orderStarts(waiting []*catalogv1.Machine, lastStart map[string]time.Time) {
 }
 
 // admitStarts returns the first waiting machines, which may start now. The limit argument is the maximum number of guests that may
-// start within BootTime, or zero for no limit. The begun argument holds the last start times of the machines that are not waiting.
-func admitStarts[M any](waiting []M, begun []time.Time, limit int, now time.Time) []M {
+// start within BootTime, or zero for no limit. The started argument holds the last start times of the machines that are not waiting.
+func admitStarts[M any](waiting []M, started []time.Time, limit int, now time.Time) []M {
 	if limit == 0 {
 		return waiting
 	}
-	for _, at := range begun {
+	for _, at := range started {
 		if now.Sub(at) < BootTime {
 			limit--
 		}
@@ -58,10 +58,10 @@ func mayBeBooting(m *catalogv1.Machine, hasGuest bool) bool {
 
 // planStarts adds the start jobs that the start limit admits.
 func (p *Pass) planStarts() {
-	var begun []time.Time
+	var started []time.Time
 	for id, local := range p.rc.table.machines {
 		if _, waits := p.starts[id]; !waits && mayBeBooting(p.plan.State.Machines.Get(id), len(local.guests) > 0) {
-			begun = append(begun, local.lastStart)
+			started = append(started, local.lastStart)
 		}
 	}
 	var waiting []*catalogv1.Machine
@@ -70,7 +70,7 @@ func (p *Pass) planStarts() {
 	}
 	maps.DeleteFunc(p.rc.lastStart, func(_ string, at time.Time) bool { return p.plan.Now.Sub(at) > turnMemory })
 	orderStarts(waiting, p.rc.lastStart)
-	for _, m := range admitStarts(waiting, begun, p.rc.startLimit, p.plan.Now) {
+	for _, m := range admitStarts(waiting, started, p.rc.startLimit, p.plan.Now) {
 		id := m.GetMeta().GetId()
 		p.rc.table.machines[id].lastStart, p.rc.lastStart[m.GetMeta().GetProject()] = p.plan.Now, p.plan.Now
 		p.plan.Add("machine/"+id, p.starts[id])

@@ -56,8 +56,8 @@ type Service struct {
 	// Mounts are additional mounts for the guest.
 	Mounts      []container.Mount
 	Environment []string
-	// SocketDir holds the daemon's sockets. Sockets names those that appear in Dir, and Ports maps the guest's loopback ports to
-	// those that they forward to.
+	// SocketDir holds the daemon's sockets. The shim relays those named in Sockets to Dir. Ports maps the guest's loopback ports
+	// to the names of sockets.
 	SocketDir string
 	Sockets   []string
 	Ports     map[uint16]string
@@ -214,7 +214,8 @@ func specOf(s hypervisor.Spec, image rootfs.Tree, service Service) container.Spe
 		is.Relays = append(is.Relays, container.Relay{Port: port, Socket: filepath.Join(service.SocketDir, socket)})
 	}
 	for _, name := range service.Sockets {
-		is.Relays = append(is.Relays, container.Relay{Path: filepath.Join(service.Dir, name), Socket: filepath.Join(service.SocketDir, name)})
+		r := container.Relay{Path: filepath.Join(service.Dir, name), Socket: filepath.Join(service.SocketDir, name)}
+		is.Relays = append(is.Relays, r)
 	}
 	for _, m := range s.Container.Mounts {
 		if m.Disk < len(s.Disks) {

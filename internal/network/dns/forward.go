@@ -58,7 +58,8 @@ func exchange(network, resolver string, q *dns.Msg) ([]byte, error) {
 	}
 	defer splice.Reset(conn.Conn) // In the state TIME_WAIT, a TCP connection would keep one of the server's ports.
 	if edns := q.IsEdns0(); edns != nil {
-		edns.Option = nil                                        // They are meant for one hop, and a resolver may trust this server's claim of a client's subnet.
+		// Options are meant for one hop, and a resolver may trust this server's claim of a client's subnet.
+		edns.Option = nil
 		edns.SetUDPSize(min(edns.UDPSize(), dns.DefaultMsgSize)) // The buffer is held while the resolver waits.
 		conn.UDPSize = edns.UDPSize()
 	}

@@ -58,7 +58,8 @@ func checkGrant(ctx context.Context, w standard.Write, old, r *catalogv1.Route) 
 		}
 	}
 	if host := r.GetSpec().GetHost(); takesFromWildcard(w.State, host) {
-		return resource.Errorf(resource.ReasonInUse, "a wildcard route of another project serves %.253s: ask a cluster admin to create the route", host)
+		return resource.Errorf(resource.ReasonInUse,
+			"a wildcard route of another project serves %.253s: ask a cluster admin to create the route", host)
 	}
 	if old == nil && len(slices.Collect(w.State.Routes.InProject())) >= maxRoutes {
 		return resource.Errorf(resource.ReasonTooMany, "project %s: only a cluster admin may create more than %d routes",
