@@ -7,6 +7,8 @@ import (
 	"os"
 	"sync"
 
+	"github.com/opencontainers/runtime-spec/specs-go"
+
 	"github.com/argon-cluster/argon/internal/app/container/link"
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 )
@@ -66,6 +68,11 @@ func (o ExecOptions) request() request {
 	case len(o.Args) == 0:
 		return request{Op: opAttach}
 	case e.Terminal:
+		select {
+		case size := <-o.Terminal: // A later request would arrive after the command has started.
+			e.Window = &specs.Box{Width: uint(size.Columns), Height: uint(size.Rows)}
+		default:
+		}
 		return request{Op: opExecTerminal, Exec: e}
 	}
 	return request{Op: opExec, Exec: e}

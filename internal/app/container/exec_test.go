@@ -238,6 +238,19 @@ func TestCallerSharesNoPipeWithACommand(t *testing.T) {
 	}
 }
 
+func TestTerminalStartsWithItsSize(t *testing.T) {
+	c := newHost(t).run(t, shell("sleep 60"))
+	for range 10 {
+		var out bytes.Buffer
+		sizes := make(chan container.Size, 1)
+		sizes <- container.Size{Columns: 91, Rows: 17}
+		_, err := c.Exec(t.Context(), container.ExecOptions{Args: []string{"stty", "size"}, Stdout: &out, Terminal: sizes})
+		if err != nil || strings.TrimSpace(out.String()) != "17 91" {
+			t.Fatalf("got %q, %v", out.String(), err)
+		}
+	}
+}
+
 // A container could keep a shared terminal from closing.
 func TestCallerHasNoTerminalOfAContainer(t *testing.T) {
 	s := shell("sleep 60")

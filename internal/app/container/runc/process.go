@@ -17,7 +17,7 @@ const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbi
 func Process(e Command, who specs.User, o *runopts.Options) *specs.Process {
 	p := &specs.Process{
 		Args: e.Args, Env: e.Env, Cwd: path.Join("/", e.WorkDir), User: who, Terminal: e.Terminal, NoNewPrivileges: o.NoNewPrivileges,
-		Capabilities: capabilitiesOf(who, o),
+		Capabilities: capabilitiesOf(who, o), ConsoleSize: e.Window,
 		// Under memory pressure, the process is killed before the shim.
 		OOMScoreAdj: new(o.OOMScoreAdj),
 	}

@@ -54,6 +54,8 @@ type Command struct {
 	// User has the same format and meaning as container.Spec.User.
 	User     string `json:"user,omitempty"`
 	Terminal bool   `json:"terminal,omitempty"`
+	// Window is the initial size of the terminal, or nil.
+	Window *specs.Box `json:"window,omitempty"`
 }
 
 // containerID is the name by which runc knows the shim's only container.
