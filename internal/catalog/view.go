@@ -135,14 +135,20 @@ func (v *View) ChangedAmong(kinds ...string) <-chan struct{} {
 	return v.among[i].changed
 }
 
-// VolumeChanged is like Changed, but the channel is closed only when the given volume's record or
-// any lease changes. The volume's primary depends on nothing else. The filter matters because a
+// maxWatchedVolumes bounds the channels of VolumeChanged, because a confined server can make a caller wait for any ID.
+const maxWatchedVolumes = 1 << 16
+
+// VolumeChanged is like Changed, but the channel is normally closed only when the given volume's
+// record or any lease changes. The volume's primary depends on nothing else. The filter matters because a
 // volume's record changes whenever its generation advances, and one server can be the primary of
 // hundreds of volumes.
 func (v *View) VolumeChanged(id string) <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.ofVolume[id] == nil {
+		if len(v.ofVolume) >= maxWatchedVolumes {
+			v.wakePrimaries(Changes{All: true})
+		}
 		v.ofVolume[id] = make(chan struct{})
 	}
 	return v.ofVolume[id]
