@@ -43,7 +43,7 @@ var Parts = []Part{Supervisor, Daemon, Guests, Helpers, Ceph}
 // process is one process of a server.
 type process struct {
 	pid, parent int
-	state       byte // as in /proc/PID/stat: 'R', 'S', 'T', 'Z' ...
+	state       procstat.State
 	part        Part
 	marked      bool
 }
@@ -80,7 +80,7 @@ func allPIDs() ([]int, error) {
 func readProcess(pid int, mark string) (process, bool) {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	stat, err := procstat.Read(pid)
-	if err != nil || stat.Exited() {
+	if err != nil || stat.State.Exited() {
 		return process{}, false
 	}
 	p := process{pid: pid, state: stat.State, parent: stat.Parent}

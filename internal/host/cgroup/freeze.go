@@ -59,17 +59,17 @@ func (g *Group) Runnable() (bool, error) {
 	if err != nil {
 		return false, ignoreNotExist(err)
 	}
-	var threads []procstat.Stat
+	var threads []procstat.State
 	for _, pid := range pids {
 		threads = append(threads, procstat.Threads(pid)...)
 	}
 	delegated, err := g.delegatedThreads()
 	for _, id := range delegated {
-		if s, err := procstat.Thread(id); err == nil { // The thread may have exited.
+		if s, err := procstat.StateOf(id); err == nil { // The thread may have exited.
 			threads = append(threads, s)
 		}
 	}
-	return slices.ContainsFunc(threads, func(s procstat.Stat) bool { return s.State == 'R' }), err
+	return slices.Contains(threads, 'R'), err
 }
 
 // KillRunnable kills each group that has a runnable thread, or whose threads cannot be listed. In a

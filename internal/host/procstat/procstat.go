@@ -6,15 +6,33 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 )
 
+// State is a letter such as 'R' (runnable), 'D' (blocked) or 'T' (stopped by a signal).
+type State byte
+
+// Exited reports whether the process has exited and only waits to be reaped.
+func (s State) Exited() bool { return s == 'Z' || s == 'X' }
+
+// StateOf returns the state of a process or a thread, and fails like Read. It is safe for a hostile process. Read is not, because
+// some kernels make it wait for an execve(2) in progress, and that call can wait for a stalled disk.
+func StateOf(id int) (State, error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", id))
+	if err != nil {
+		return 0, err
+	}
+	_, state, _ := bytes.Cut(status, []byte("\nState:\t")) // The kernel escapes line breaks in the preceding name.
+	if len(state) == 0 {
+		return 0, fmt.Errorf("the status of process %d has no state", id)
+	}
+	return State(state[0]), nil
+}
+
 // Stat holds selected fields of /proc/PID/stat.
 type Stat struct {
-	// State is a letter such as 'R' (runnable), 'D' (blocked) or 'T' (stopped by a signal).
-	State  byte
+	State  State
 	Parent int
 	// BeforeExec is true for a process that has not called execve(2) since it was forked.
 	BeforeExec bool
@@ -22,29 +40,10 @@ type Stat struct {
 	StartTime uint64
 }
 
-// Exited reports whether the process has exited and only waits to be reaped.
-func (s Stat) Exited() bool { return s.State == 'Z' || s.State == 'X' }
-
 // Read returns the status of a process. If there is no such process, the error wraps os.ErrNotExist
 // or ESRCH.
-func Read(pid int) (Stat, error) { return readFile(fmt.Sprintf("/proc/%d/stat", pid)) }
-
-// Thread is like Read for one thread.
-func Thread(id int) (Stat, error) { return readFile(fmt.Sprintf("/proc/%d/task/%[1]d/stat", id)) }
-
-// Threads returns the status of each thread of a process. It omits threads that cannot be read,
-// normally because they have just exited.
-func Threads(pid int) (threads []Stat) {
-	paths, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // The pattern is valid.
-	for _, path := range paths {
-		if s, err := readFile(path); err == nil {
-			threads = append(threads, s)
-		}
-	}
-	return threads
-}
-
-func readFile(path string) (Stat, error) {
+func Read(pid int) (Stat, error) {
+	path := fmt.Sprintf("/proc/%d/stat", pid)
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return Stat{}, err
@@ -54,6 +53,19 @@ func readFile(path string) (Stat, error) {
 		return Stat{}, fmt.Errorf("parse %s: %w", path, err)
 	}
 	return s, nil
+}
+
+// Threads returns the state of each thread of a process. It omits threads that cannot be read,
+// normally because they have just exited.
+func Threads(pid int) (states []State) {
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		if s, err := StateOf(id); err == nil {
+			states = append(states, s)
+		}
+	}
+	return states
 }
 
 // forkNoExec is the kernel's process flag PF_FORKNOEXEC.
@@ -73,6 +85,6 @@ func parse(data []byte) (Stat, error) {
 		errs = errors.Join(errs, err)
 		return n
 	}
-	s := Stat{State: fields[0][0], Parent: int(number(parent)), BeforeExec: number(flags)&forkNoExec != 0, StartTime: number(startTime)}
+	s := Stat{State: State(fields[0][0]), Parent: int(number(parent)), BeforeExec: number(flags)&forkNoExec != 0, StartTime: number(startTime)}
 	return s, errs
 }

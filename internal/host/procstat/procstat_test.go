@@ -2,7 +2,10 @@ package procstat
 
 import (
 	"os"
+	"os/exec"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 func TestParse(t *testing.T) {
@@ -23,8 +26,22 @@ func TestParse(t *testing.T) {
 
 func TestReadSelf(t *testing.T) {
 	s, err := Read(os.Getpid())
-	if err != nil || s.Parent != os.Getppid() || s.BeforeExec || s.Exited() || len(Threads(os.Getpid())) == 0 {
+	if err != nil || s.Parent != os.Getppid() || s.BeforeExec || s.State.Exited() || len(Threads(os.Getpid())) == 0 {
 		t.Errorf("Read = %+v, %v", s, err)
+	}
+}
+
+func TestStateOfAZombieWithAMisleadingName(t *testing.T) {
+	cmd := exec.Command("sh", "-c", `printf 'x\nState:\tR' >/proc/self/comm`)
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	if err := unix.Waitid(unix.P_PID, cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil); err != nil {
+		t.Fatal(err)
+	}
+	if s, err := StateOf(cmd.Process.Pid); err != nil || !s.Exited() {
+		t.Errorf("StateOf = %c, %v", s, err)
 	}
 }
 

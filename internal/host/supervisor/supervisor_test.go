@@ -361,7 +361,7 @@ func (w *harness) waitFenced(pid int) {
 
 func alive(pid int) bool {
 	stat, err := procstat.Read(pid)
-	return err == nil && !stat.Exited()
+	return err == nil && !stat.State.Exited()
 }
 
 func (w *harness) signal(pid int, s unix.Signal) {

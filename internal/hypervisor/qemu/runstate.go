@@ -61,7 +61,7 @@ func (r *runControl) Status(ctx context.Context) (s hypervisor.Status, err error
 // proc_pid_stat(5)). Threads stopped by a debugger are in a different state.
 func isStopped(pid int) bool {
 	threads := procstat.Threads(pid)
-	return len(threads) > 0 && !slices.ContainsFunc(threads, func(s procstat.Stat) bool { return s.State != 'T' })
+	return len(threads) > 0 && !slices.ContainsFunc(threads, func(s procstat.State) bool { return s != 'T' })
 }
 
 func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
