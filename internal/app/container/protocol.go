@@ -14,7 +14,7 @@ import (
 )
 
 // This file defines the protocol between the daemon and the shim. A connection carries one request
-// and its responses. Each message is a JSON packet with attached file descriptors.
+// and its responses, and then any opResize requests. Each message is a JSON packet with attached file descriptors.
 
 // op identifies the operation that the daemon requests.
 type op string

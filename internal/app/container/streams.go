@@ -60,8 +60,8 @@ type streamCopy struct {
 	running   sync.WaitGroup
 }
 
-// copyStreams takes ownership of stdin, and of the files that are connected to a command: one for its input, and one for each output. A nil
-// stdin is empty, and a nil output is discarded. The caller must call stop.
+// copyStreams takes ownership of stdin, and of the files that are connected to a command: one for its input, and one for
+// each output. A nil stdin is empty, and a nil output is discarded. The caller must call stop.
 func copyStreams(command []*os.File, stdin io.ReadCloser, outputs ...io.Writer) *streamCopy {
 	stdin = cmp.Or(stdin, io.NopCloser(strings.NewReader("")))
 	c := &streamCopy{stdin: stdin, command: command, delivered: make(chan struct{})}

@@ -309,13 +309,13 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 // protectHost blocks machines from this host's services, except for DHCP and DNS on their own
 // gateway, and for published ports.
 func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
-	const ping, pingReply, informational6 = 8, 0, 0x80 // RFC 792, and RFC 4443, section 2.1
+	const informational6 = 0x80 // This bit of the type is clear in errors (RFC 4443, section 2.1).
 	host := filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter)
 	host.add(
 		dropInvalidOpen(),
 		join(not(from(bridges)), accept),
 		// An ICMP error can quote any of this host's flows, and so abort it or lower its path MTU.
-		join(protocol(icmp), not(icmpType(ping)), not(icmpType(pingReply)), drop),
+		join(protocol(icmp), not(icmpType(echoRequest)), not(icmpType(echoReply)), drop),
 		join(protocol(icmp6), masked(transportHeader, 0, []byte{informational6}), exprs{equals([]byte{0})}, drop),
 		join(established(), accept),
 		join(protocol(icmp), accept),

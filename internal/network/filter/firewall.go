@@ -134,7 +134,6 @@ func verdict(j compiledRule) exprs {
 // acceptNonInitial returns rules that accept the packets that do not start a flow. These are non-IP
 // traffic, packets that are recognizable as replies, and DHCP.
 func acceptNonInitial() []exprs {
-	const ping, ping6 = 8, 128
 	list := []exprs{
 		join(not(etherType(ip4)), not(etherType(ip6)), accept),
 		// Accept all fragments except the first. If the firewall drops the first fragment, the
@@ -145,8 +144,8 @@ func acceptNonInitial() []exprs {
 		join(etherType(ip4), fragment4(), not(exprs{equals([]byte{0, 0})}), accept),
 		join(etherType(ip6), fragment6(), not(exprs{equals([]byte{0, 0})}), accept),
 		join(protocol(tcp), not(opensConnection()), accept),
-		join(protocol(icmp), not(icmpType(ping)), accept),
-		join(protocol(icmp6), not(icmpType(ping6)), accept),
+		join(protocol(icmp), not(icmpType(echoRequest)), accept),
+		join(protocol(icmp6), not(icmpType(echoRequest6)), accept),
 	}
 	for _, dhcp := range matchDHCP() {
 		list = append(list, join(dhcp, accept))
@@ -167,6 +166,9 @@ func matchDHCP() (list []exprs) {
 	}
 	return list
 }
+
+// These are message types of ICMP (RFC 792) and ICMPv6 (RFC 4443).
+const echoReply, echoRequest, echoRequest6 = 0, 8, 128
 
 // icmpType matches the type of an ICMP or ICMPv6 message. The caller must already have matched the protocol.
 func icmpType(t byte) exprs {

@@ -124,7 +124,7 @@ func TestMachineCannotLowerThePathMTUBetweenServers(t *testing.T) {
 	}
 }
 
-// The machine sends an error and then a ping. A raw socket gets what has passed the filter.
+// The machine sends an error and then a ping. A raw socket gets the packets that pass the filter.
 func TestServerAcceptsNoErrorsFromMachines(t *testing.T) {
 	w := newTestbed6(t)
 	w.apply()

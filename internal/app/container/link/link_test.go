@@ -9,7 +9,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/fdpass"
 )
 
-// All clients of a terminal share its mode. If it blocked even briefly, a write could keep a thread of the daemon forever.
+// All processes that have a terminal open share its mode. If it blocked even briefly, a write could keep a thread forever.
 func TestSendMakesOnlyPipesBlocking(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
