@@ -3,13 +3,12 @@ package container
 import (
 	"fmt"
 	"os"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // This file holds the shim's rules for system containers. See https://systemd.io/CONTAINER_INTERFACE and
@@ -31,13 +30,8 @@ const systemdPowerOff unix.Signal = 38
 // powerOffSignal returns the signal that makes an init system shut down. As in LXC, systemd is recognized because it
 // blocks its own signal, and every other init system gets SIGPWR.
 func powerOffSignal(pid int) unix.Signal {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // This fails only if the process has exited.
-	for line := range strings.Lines(string(status)) {
-		if text, ok := strings.CutPrefix(line, "SigBlk:"); ok {
-			if mask, _ := strconv.ParseUint(strings.TrimSpace(text), 16, 64); mask&(1<<(systemdPowerOff-1)) != 0 {
-				return systemdPowerOff
-			}
-		}
+	if status, err := procstat.StatusOf(pid); err == nil && status.Blocked.Has(systemdPowerOff) {
+		return systemdPowerOff
 	}
 	return unix.SIGPWR
 }

@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 // Guest is a process of a workload.
@@ -27,25 +27,9 @@ func (g Guest) Executing() bool {
 
 // halted reports whether a process is stopped, has been sent SIGKILL, or has exited.
 func halted(pid int) bool {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return true
-	}
-	for line := range strings.Lines(string(status)) {
-		var state rune
-		var pending uint64
-		switch key, value, _ := strings.Cut(line, ":\t"); key {
-		case "State":
-			_, _ = fmt.Sscanf(value, "%c", &state)
-		case "SigPnd", "ShdPnd":
-			_, _ = fmt.Sscanf(value, "%x", &pending)
-		}
-		if strings.ContainsRune("TtZX", state) || pending&(1<<(unix.SIGKILL-1)) != 0 {
-			return true
-		}
-	}
+	s, err := procstat.StatusOf(pid)
 	// An exiting process releases its memory before it becomes a zombie.
-	return !bytes.Contains(status, []byte("VmRSS:"))
+	return err != nil || !s.HasMemory || s.State == 'T' || s.State == 't' || s.Pending.Has(unix.SIGKILL)
 }
 
 // Guests returns the processes of the server's workloads, including frozen ones.

@@ -65,8 +65,8 @@ func (g *Group) Runnable() (bool, error) {
 	}
 	delegated, err := g.delegatedThreads()
 	for _, id := range delegated {
-		if s, err := procstat.StateOf(id); err == nil { // The thread may have exited.
-			threads = append(threads, s)
+		if s, err := procstat.StatusOf(id); err == nil { // The thread may have exited.
+			threads = append(threads, s.State)
 		}
 	}
 	return slices.Contains(threads, 'R'), err

@@ -282,11 +282,11 @@ func (g *Group) empty() bool {
 
 // isAlive reports whether a process exists and is not a zombie.
 func isAlive(pid int) bool {
-	state, err := procstat.StateOf(pid)
+	status, err := procstat.StatusOf(pid)
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist) && !errors.Is(err, unix.ESRCH)
 	}
-	return !state.Exited()
+	return !status.State.Exited()
 }
 
 // processes returns the PIDs in the cgroup at dir, excluding its child cgroups.

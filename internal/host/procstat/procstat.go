@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 )
 
 // State is a letter such as 'R' (runnable), 'D' (blocked) or 'T' (stopped by a signal).
@@ -16,18 +17,47 @@ type State byte
 // Exited reports whether the process has exited and only waits to be reaped.
 func (s State) Exited() bool { return s == 'Z' || s == 'X' }
 
-// StateOf returns the state of a process or a thread, and fails like Read. It is safe for a hostile process. Read is not, because
+// Status holds selected fields of /proc/PID/status; see proc_pid_status(5).
+type Status struct {
+	State State
+	// Pending has the signals that were sent to the thread or to its process.
+	Pending, Blocked Signals
+	// HasMemory is false for a kernel thread, and for an exiting process that has released its memory.
+	HasMemory bool
+}
+
+// Signals is a set of signals.
+type Signals uint64
+
+// Has reports whether the set contains a signal.
+func (s Signals) Has(signal syscall.Signal) bool { return s&(1<<(signal-1)) != 0 }
+
+// StatusOf returns the status of a process or a thread, and fails like Read. It is safe for a hostile process. Read is not, because
 // some kernels make it wait for an execve(2) in progress, and that call can wait for a stalled disk.
-func StateOf(id int) (State, error) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", id))
+func StatusOf(id int) (Status, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", id))
 	if err != nil {
-		return 0, err
+		return Status{}, err
 	}
-	_, state, _ := bytes.Cut(status, []byte("\nState:\t")) // The kernel escapes line breaks in the preceding name.
-	if len(state) == 0 {
-		return 0, fmt.Errorf("the status of process %d has no state", id)
+	field := func(name string) string { // The kernel escapes line breaks in the name of the process, which comes first.
+		_, rest, _ := bytes.Cut(text, []byte("\n"+name+":\t"))
+		value, _, _ := bytes.Cut(rest, []byte("\n"))
+		return string(value)
 	}
-	return State(state[0]), nil
+	signals := func(name string) Signals {
+		set, _ := strconv.ParseUint(field(name), 16, 64) // A missing field is an empty set.
+		return Signals(set)
+	}
+	state := field("State")
+	if state == "" {
+		return Status{}, fmt.Errorf("the status of process %d has no state", id)
+	}
+	return Status{
+		State:     State(state[0]),
+		Pending:   signals("SigPnd") | signals("ShdPnd"),
+		Blocked:   signals("SigBlk"),
+		HasMemory: field("VmRSS") != "",
+	}, nil
 }
 
 // Stat holds selected fields of /proc/PID/stat.
@@ -61,8 +91,8 @@ func Threads(pid int) (states []State) {
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
 	for _, thread := range threads {
 		id, _ := strconv.Atoi(thread.Name())
-		if s, err := StateOf(id); err == nil {
-			states = append(states, s)
+		if s, err := StatusOf(id); err == nil {
+			states = append(states, s.State)
 		}
 	}
 	return states

@@ -3,6 +3,7 @@ package procstat
 import (
 	"os"
 	"os/exec"
+	"runtime"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -31,7 +32,7 @@ func TestReadSelf(t *testing.T) {
 	}
 }
 
-func TestStateOfAZombieWithAMisleadingName(t *testing.T) {
+func TestStatusOfAZombieWithAMisleadingName(t *testing.T) {
 	cmd := exec.Command("sh", "-c", `printf 'x\nState:\tR' >/proc/self/comm`)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -40,8 +41,22 @@ func TestStateOfAZombieWithAMisleadingName(t *testing.T) {
 	if err := unix.Waitid(unix.P_PID, cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil); err != nil {
 		t.Fatal(err)
 	}
-	if s, err := StateOf(cmd.Process.Pid); err != nil || !s.Exited() {
-		t.Errorf("StateOf = %c, %v", s, err)
+	if s, err := StatusOf(cmd.Process.Pid); err != nil || !s.State.Exited() || s.HasMemory {
+		t.Errorf("StatusOf = %+v, %v", s, err)
+	}
+}
+
+func TestStatusOfAThreadWithABlockedSignal(t *testing.T) {
+	runtime.LockOSThread() // The thread ends with the test, and takes the signal with it.
+	if err := unix.PthreadSigmask(unix.SIG_BLOCK, &unix.Sigset_t{Val: [16]uint64{1 << (unix.SIGWINCH - 1)}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGWINCH); err != nil {
+		t.Fatal(err)
+	}
+	s, err := StatusOf(unix.Gettid())
+	if err != nil || !s.Blocked.Has(unix.SIGWINCH) || !s.Pending.Has(unix.SIGWINCH) || s.Pending.Has(unix.SIGKILL) || !s.HasMemory {
+		t.Errorf("StatusOf = %+v, %v", s, err)
 	}
 }
 
