@@ -3,6 +3,7 @@ package machine
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -36,18 +37,18 @@ func orderStarts(waiting []*catalogv1.Machine, lastStart map[string]time.Time) {
 	})
 }
 
-// admitStarts returns the first waiting machines, which may start now. The limit argument is the maximum number of guests that may
-// start within BootTime, or zero for no limit. The started argument holds the last start times of the machines that are not waiting.
-func admitStarts[M any](waiting []M, started []time.Time, limit int, now time.Time) []M {
+// freeStarts returns how many machines may start now. The limit argument is the maximum number of guests that may start within
+// BootTime, or zero for no limit. The started argument holds the last start times of the machines that are not waiting.
+func freeStarts(started []time.Time, limit int, now time.Time) int {
 	if limit == 0 {
-		return waiting
+		return math.MaxInt
 	}
 	for _, at := range started {
 		if now.Sub(at) < BootTime {
 			limit--
 		}
 	}
-	return waiting[:min(len(waiting), max(limit, 0))]
+	return max(limit, 0)
 }
 
 // mayBeBooting reports whether a workload's last start can still count against the start limit. A
@@ -70,7 +71,8 @@ func (p *Pass) planStarts() {
 	}
 	maps.DeleteFunc(p.rc.lastStart, func(_ string, at time.Time) bool { return p.plan.Now.Sub(at) > turnMemory })
 	orderStarts(waiting, p.rc.lastStart)
-	for _, m := range admitStarts(waiting, started, p.rc.startLimit, p.plan.Now) {
+	admitted := min(len(waiting), freeStarts(started, p.rc.startLimit, p.plan.Now))
+	for _, m := range waiting[:admitted] {
 		id := m.GetMeta().GetId()
 		p.rc.table.machines[id].lastStart, p.rc.lastStart[m.GetMeta().GetProject()] = p.plan.Now, p.plan.Now
 		p.plan.Add("machine/"+id, p.starts[id])

@@ -1,8 +1,7 @@
 package machine
 
 import (
-	"fmt"
-	"slices"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -13,48 +12,34 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
-// For any arrival pattern, at most limit machines start within BootTime, the oldest start first,
-// and all start eventually.
-func TestAdmitStarts(t *testing.T) {
+// For any arrival pattern, at most limit machines start within BootTime, and none waits without need.
+func TestFreeStarts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 8).Draw(t, "limit")
 		now := time.Unix(1000, 0)
-		var waiting []string
-		begun := map[string]time.Time{}
-		for n := 0; n < 40 || len(waiting) > 0; n++ {
+		var waiting int
+		var started []time.Time
+		for n := 0; n < 40 || waiting > 0; n++ {
 			if n < 40 {
-				for range rapid.IntRange(0, 3).Draw(t, "more") {
-					waiting = append(waiting, fmt.Sprintf("%03d", 999-len(begun)-len(waiting)))
-				}
+				waiting += rapid.IntRange(0, 3).Draw(t, "more")
 			}
 			now = now.Add(time.Duration(rapid.IntRange(1, 1500).Draw(t, "ms")) * time.Millisecond)
-			var others []time.Time
-			for _, at := range begun {
-				others = append(others, at)
-			}
-			now := now
-			slices.Sort(waiting)
-			chosen := slices.Clone(admitStarts(waiting, others, limit, now))
-			for _, id := range chosen {
-				begun[id] = now
-			}
-			waiting = slices.DeleteFunc(waiting, func(id string) bool { return slices.Contains(chosen, id) })
-			if len(chosen) > 0 && len(waiting) > 0 && slices.Max(chosen) > slices.Min(waiting) {
-				t.Fatalf("%v started before %v", chosen, waiting)
+			for range min(waiting, freeStarts(started, limit, now)) {
+				started, waiting = append(started, now), waiting-1
 			}
 			recent := 0
-			for _, at := range begun {
+			for _, at := range started {
 				if now.Sub(at) < BootTime {
 					recent++
 				}
 			}
-			if recent > limit || recent < limit && len(waiting) > 0 {
-				t.Fatalf("%d starts (limit %d) within %v, with %d waiting", recent, limit, BootTime, len(waiting))
+			if recent > limit || recent < limit && waiting > 0 {
+				t.Fatalf("%d starts (limit %d) within %v, with %d waiting", recent, limit, BootTime, waiting)
 			}
 		}
 	})
-	if got := admitStarts([]string{"a", "b"}, nil, 0, time.Now()); !slices.Equal(got, []string{"a", "b"}) {
-		t.Errorf("without a limit: %v", got)
+	if got := freeStarts([]time.Time{time.Now()}, 0, time.Now()); got != math.MaxInt {
+		t.Errorf("without a limit: %d", got)
 	}
 }
 

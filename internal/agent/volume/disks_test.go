@@ -70,7 +70,7 @@ func TestOnlyBackgroundWorkPausesAfterAFailure(t *testing.T) {
 	rc := &Reconciler{Env: reconcile.Env{Log: slog.New(slog.DiscardHandler)}}
 	for _, used := range []demand{{use: forMaintenance}, {use: forMachine}, {use: forConnection}} {
 		local := &volume{attached: used, attachment: failedAttachment{}}
-		if err := rc.drop("v", local, used); (err != nil) != (used.use == forMaintenance) || local.attachment != nil {
+		if err := rc.drop("v", local); (err != nil) != (used.use == forMaintenance) || local.attachment != nil {
 			t.Errorf("%v: got %v, and attachment %v", used, err, local.attachment)
 		}
 	}

@@ -202,7 +202,7 @@ func (p *Pass) planVolume(id string, v *catalogv1.Volume, local *volume, guests 
 		users := local.connections
 		j.Run = func(ctx context.Context) error { return rc.detach(ctx, id, local, users) }
 	case drop:
-		j.Run = func(context.Context) error { return rc.drop(id, local, seen.attached) }
+		j.Run = func(context.Context) error { return rc.drop(id, local) }
 	case stepClearAttachment:
 		epoch := v.GetEpoch()
 		j.Run = func(ctx context.Context) error { return rc.clearAttachment(ctx, id, epoch) }
@@ -282,11 +282,11 @@ func (rc *Reconciler) detach(ctx context.Context, id string, local *volume, user
 
 // drop discards an attachment that has ended. It returns the error of one for background work, so that the Runner pauses before
 // the next attempt. That attempt would otherwise follow at once, and may fail in the same way.
-func (rc *Reconciler) drop(id string, local *volume, used demand) error {
-	err := local.attachment.Err()
+func (rc *Reconciler) drop(id string, local *volume) error {
+	use, err := local.attached.use, local.attachment.Err()
 	local.attachment.Abandon()
 	rc.forget(local)
-	if err != nil && used.use == forMaintenance {
+	if err != nil && use == forMaintenance {
 		return fmt.Errorf("maintain volume: %w", err)
 	}
 	if err != nil {
