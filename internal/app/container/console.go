@@ -20,8 +20,8 @@ type console struct {
 	terminal *os.File
 
 	mu sync.Mutex
-	// watchers holds the output pipes of attached clients. It is nil once the output has ended.
-	watchers map[*os.File]bool
+	// watchers holds the connections of attached clients, by output pipe. It is nil once the output has ended.
+	watchers map[*os.File]link.Conn
 }
 
 // openConsole takes ownership of the main process's terminal and logs its output.
@@ -31,7 +31,7 @@ func (o *output) openConsole(terminal *os.File) (*console, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &console{terminal: own[0], watchers: map[*os.File]bool{}}
+	s := &console{terminal: own[0], watchers: map[*os.File]link.Conn{}}
 	o.reading.Go(func() {
 		o.read(io.TeeReader(own[0], s), Stdout)
 		s.shutdown()
@@ -47,9 +47,11 @@ const watcherTimeout = time.Second
 func (s *console) Write(data []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for w := range s.watchers {
+	for w, l := range s.watchers {
 		_ = w.SetWriteDeadline(time.Now().Add(watcherTimeout))
 		if _, err := w.Write(data); err != nil {
+			// The connection's buffer is empty, so this cannot block. It fails if the client has left.
+			_ = l.Send(response{Error: "detached, because the client fell behind the output"})
 			delete(s.watchers, w)
 			_ = w.Close()
 		}
@@ -69,7 +71,7 @@ func (s *console) shutdown() {
 }
 
 // watch sends the output from now on to a duplicate of w, and returns a duplicate of the terminal.
-func (s *console) watch(w *os.File) (terminal *os.File, _ error) {
+func (s *console) watch(l link.Conn, w *os.File) (terminal *os.File, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.watchers == nil {
@@ -79,7 +81,7 @@ func (s *console) watch(w *os.File) (terminal *os.File, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	s.watchers[own[1]] = true
+	s.watchers[own[1]] = l
 	return own[0], nil
 }
 
@@ -92,7 +94,7 @@ func (k *shimState) attach(l link.Conn, files []*os.File) error {
 	if err != nil {
 		return err
 	}
-	terminal, err := k.console.watch(daemon[1])
+	terminal, err := k.console.watch(l, daemon[1])
 	if err != nil {
 		link.CloseAll(daemon)
 		return err

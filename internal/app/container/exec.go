@@ -2,6 +2,7 @@ package container
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -50,7 +51,7 @@ func (c *Container) Exec(ctx context.Context, o ExecOptions) (Exit, error) {
 	defer s.close()
 	resizing.Go(func() { s.sendSizes(ctx, o.Terminal) })
 	if len(o.Args) == 0 {
-		return c.awaitAttached(ctx, copying)
+		return c.awaitAttached(ctx, s.link, copying)
 	}
 	a, err := c.receive(ctx, s.link)
 	if err != nil {
@@ -78,10 +79,14 @@ func (o ExecOptions) request() request {
 	return request{Op: opExec, Exec: e}
 }
 
-// awaitAttached waits until the main process has exited, and its output has been delivered.
-func (c *Container) awaitAttached(ctx context.Context, copying *streamCopy) (Exit, error) {
+// awaitAttached waits until the main process has exited, and its output has been delivered. It fails if output was lost.
+func (c *Container) awaitAttached(ctx context.Context, l link.Conn, copying *streamCopy) (Exit, error) {
 	if err := copying.drain(ctx); err != nil {
 		return Exit{}, err
+	}
+	var detached response
+	if _, err := l.Receive(&detached); err == nil { // Otherwise the shim only closes the connection.
+		return Exit{}, errors.New(detached.Error)
 	}
 	select {
 	case <-c.done:

@@ -189,6 +189,27 @@ func TestAttach(t *testing.T) {
 	}
 }
 
+func TestSlowClientLearnsThatItWasDetached(t *testing.T) {
+	h := newHost(t)
+	s := shell("read -r line; head -c 1000000 /dev/zero | tr '\\0' x; echo; echo written; sleep 60")
+	s.Terminal = true
+	c := h.run(t, s)
+	unread, output := io.Pipe()
+	defer unread.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() {
+		_, err := c.Exec(ctx, container.ExecOptions{Stdin: io.NopCloser(strings.NewReader("\n")), Stdout: output})
+		result <- err
+	}()
+	eventually(t, "the process has written its output", func() bool { return strings.Contains(h.log(t, "a"), "out written") })
+	unread.Close()
+	if err := <-result; err == nil || !strings.Contains(err.Error(), "fell behind") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // A shim shares its container's CPU limit, so the container can keep it from responding.
 func TestCallsToAStalledShimCanBeCanceled(t *testing.T) {
 	s := shell("sleep 60")

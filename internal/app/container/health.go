@@ -227,7 +227,7 @@ func (k *shimState) probeCommand(ctx context.Context, args []string) (output str
 	}
 	file := os.NewFile(uintptr(fd), "probe")
 	defer file.Close()
-	stdio := []*os.File{file, file, file}
+	stdio := [3]*os.File{file, file, file}
 	process, _, err := k.startExec(runc.Command{Args: args}, stdio)
 	if direct := withoutShell(args); err != nil && len(direct) > 0 { // The image may have no shell.
 		process, _, err = k.startExec(runc.Command{Args: direct}, stdio)

@@ -162,29 +162,39 @@ func applySizes(l link.Conn, terminal *os.File) {
 }
 
 // startCommand starts a command, and returns the files for copyStreams.
-func (k *shimState) startCommand(e runc.Command) (one *os.Process, command []*os.File, err error) {
+func (k *shimState) startCommand(e runc.Command) (*os.Process, []*os.File, error) {
+	if e.Terminal {
+		return k.startOnTerminal(e)
+	}
 	command, theirs, err := newPipes()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer link.CloseAll(theirs)
-	one, terminal, err := k.startExec(e, theirs)
-	if err != nil || terminal != nil {
+	one, _, err := k.startExec(e, [3]*os.File(theirs))
+	if err != nil {
 		link.CloseAll(command)
 	}
-	if terminal != nil {
-		defer terminal.Close()
-		if command, err = pollable(terminal, terminal); err != nil {
-			killCommand(one)
-			_, _ = one.Wait()
-		}
+	return one, command, err
+}
+
+func (k *shimState) startOnTerminal(e runc.Command) (*os.Process, []*os.File, error) {
+	one, terminal, err := k.startExec(e, [3]*os.File{})
+	if err != nil {
+		return nil, nil, err
+	}
+	defer terminal.Close()
+	command, err := pollable(terminal, terminal)
+	if err != nil {
+		killCommand(one)
+		_, _ = one.Wait()
 	}
 	return one, command, err
 }
 
 // startExec starts an additional process in the container. The environment, working directory and
 // user default to those of the container.
-func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process, terminal *os.File, err error) {
+func (k *shimState) startExec(e runc.Command, stdio [3]*os.File) (one *os.Process, terminal *os.File, err error) {
 	if k.state() == Created {
 		return nil, nil, errors.New("the container has not been started")
 	}
@@ -202,13 +212,12 @@ func (k *shimState) startExec(e runc.Command, files []*os.File) (one *os.Process
 	if p.Rlimits, _, err = runc.Rlimits(k.spec.PidsLimit, &k.spec.Options); err != nil {
 		return nil, nil, err
 	}
-	if e.Terminal {
-		return k.runc.Exec(p, [3]*os.File{})
+	if !e.Terminal {
+		if err := k.users.Chown(who, stdio[:]...); err != nil {
+			return nil, nil, err
+		}
 	}
-	if err := k.users.Chown(who, files...); err != nil {
-		return nil, nil, err
-	}
-	return k.runc.Exec(p, [3]*os.File(files))
+	return k.runc.Exec(p, stdio)
 }
 
 // killCommand kills a command that is still running, and its children.
