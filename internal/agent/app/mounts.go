@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/google/renameio/v2"
@@ -129,20 +128,12 @@ func PrepareCephMount(
 	}
 	a := &share.CephAccess{
 		User: cephfs.User(id, m.ReadOnly), FileSystem: client.FileSystem, Path: app.GetSubvolume().GetPath(),
-		Hostname: hostname, FUSE: !cephmount.InKernel(),
-	}
-	connection := catalog.Named(&st.Stores, store).GetCeph()
-	if a.Monitors, err = cephfs.Monitors(ctx, connection.GetMonitors()); err != nil {
-		return nil, err
+		Monitors: client.Monitors, Hostname: hostname, FUSE: !cephmount.InKernel(),
 	}
 	if a.Key, err = (cephfs.Subvolume{Client: client, ShareID: id}).Key(ctx, m.ReadOnly); err != nil {
 		return nil, err
 	}
-	var resolved []string // a file server's container cannot resolve the monitors' names
-	for _, at := range a.Monitors {
-		resolved = append(resolved, "v2:"+at.String())
-	}
-	a.Conf = cephcli.Config(&argonv1.CephConnection{Fsid: connection.GetFsid(), Monitors: strings.Join(resolved, ",")}, a.Key)
+	a.Conf = cephcli.Config(catalog.Named(&st.Stores, store).GetCeph().GetFsid(), a.Monitors, a.Key)
 	return a, nil
 }
 

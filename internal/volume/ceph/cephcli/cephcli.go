@@ -11,19 +11,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
+	"net/netip"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 	"syscall"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sync/errgroup"
-
-	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
 // BlocklistSeconds is the lifetime of a blocklist entry: ten years. With Ceph's default of one hour,
@@ -34,53 +30,12 @@ const BlocklistSeconds = 10 * 365 * 24 * 60 * 60
 type Client struct {
 	// Conf is the path of a ceph.conf that contains the user's key.
 	Conf string
+	// Monitors holds the addresses in that file.
+	Monitors []netip.AddrPort
 	// User is the CephX user, without the prefix "client.".
 	User string
 	// Pool is the pool for RBD images, and FileSystem is the CephFS file system for shares.
 	Pool, FileSystem string
-}
-
-// FailoverOptions holds the ceph.conf options that make a client or a daemon notice a lost server.
-const FailoverOptions = `# Leave a silent monitor as quickly as the other monitors do.
-mon_client_hunt_interval = 1
-mon_client_ping_interval = 1
-mon_client_ping_timeout = 3
-
-# A client learns that a silent OSD is down only by requesting a new OSD map, which by default it does
-# after waiting for 10 to 15 s. This timeout does not fail the request.
-objecter_timeout = 0.5
-objecter_tick_interval = 0.5
-`
-
-// Config returns the content of a ceph.conf for a client. A client contacts all monitors at once,
-// because the server of any one may have failed.
-func Config(c *argonv1.CephConnection, key string) []byte {
-	return fmt.Appendf(nil, `[global]
-fsid = %s
-mon_host = %s
-key = %s
-keyring = /dev/null
-log_file = ""
-admin_socket = ""
-client_mount_timeout = 10
-mon_client_hunt_parallel = 5
-%s`, c.GetFsid(), c.GetMonitors(), key, FailoverOptions)
-}
-
-// New writes a client configuration that only its owner can read to path, and returns a Client that
-// uses it. The file is replaced atomically, and only if it differs.
-func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
-	if strings.ContainsAny(c.GetFsid()+c.GetMonitors()+key, "\r\n") {
-		return nil, errors.New("write Ceph client configuration: a value contains a line break")
-	}
-	config := Config(c, key)
-	if old, _ := os.ReadFile(path); !bytes.Equal(old, config) {
-		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), renameio.WriteFile(path, config, 0o600))
-		if err != nil {
-			return nil, fmt.Errorf("write Ceph client configuration: %w", err)
-		}
-	}
-	return &Client{Conf: path, User: c.GetUser(), Pool: c.GetPool(), FileSystem: c.GetFileSystem()}, nil
 }
 
 // Command returns a command that runs a Ceph program, such as "ceph" or "rbd", as the client's user.

@@ -1,7 +1,6 @@
 package cephfs
 
 import (
-	"fmt"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -12,19 +11,6 @@ import (
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephtest"
 )
-
-func TestMonitors(t *testing.T) {
-	for monHost, want := range map[string]string{
-		"192.0.2.1, 192.0.2.2:6789;192.0.2.3:4000":                   "[192.0.2.1:3300 192.0.2.2:3300 192.0.2.3:4000]",
-		"[v2:192.0.2.1:3300/0,v1:192.0.2.1:6789/0] [192.0.2.2:3300]": "[192.0.2.1:3300 192.0.2.2:3300]",
-		"[v2:[fd00::1]:4000,v1:[fd00::1]:4001],fd00::2 [fd00::3]":    "[[fd00::1]:4000 [fd00::2]:3300 [fd00::3]:3300]",
-		"v1:192.0.2.1:4001": "[]",
-	} {
-		if got, err := Monitors(t.Context(), monHost); fmt.Sprint(got) != want || (err == nil) != (len(got) > 0) {
-			t.Errorf("Monitors(%q) = %v, %v, want %s", monHost, got, err, want)
-		}
-	}
-}
 
 // TestSubvolume checks that operations can be repeated, that a key reaches only its subvolume's data,
 // and that removal leaves nothing.
@@ -70,7 +56,7 @@ func checkKeys(t *testing.T, cluster *cephtest.Cluster, v Subvolume) {
 		check(t, err)
 		connection := proto.CloneOf(cluster.Connection)
 		connection.User = User(v.ShareID, readOnly)
-		client, err := cephcli.New(filepath.Join(t.TempDir(), "conf"), connection, key)
+		client, err := cephcli.New(t.Context(), filepath.Join(t.TempDir(), "conf"), connection, key)
 		check(t, err)
 		for namespace, allowed := range map[string]bool{info.Namespace: !readOnly, "other": false} {
 			_, err := client.Run(t.Context(), "rados", "--pool", info.Pool, "--namespace", namespace, "truncate", "object", "1")

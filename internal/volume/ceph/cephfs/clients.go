@@ -2,11 +2,6 @@ package cephfs
 
 import (
 	"context"
-	"fmt"
-	"net"
-	"net/netip"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -51,34 +46,4 @@ func Fence(ctx context.Context, c *cephcli.Client, sessions []Session) error {
 		commands = append(commands, []string{"osd", "blocklist", "add", s.Address, strconv.Itoa(cephcli.BlocklistSeconds)})
 	}
 	return c.Batch(ctx, commands...)
-}
-
-// These are the monitors' default ports for the two versions of Ceph's protocol.
-const monitorPortV1, monitorPortV2 = 6789, 3300
-
-// monitorPattern matches one address in Ceph's mon_host option. The groups are the protocol version,
-// an IPv6 address with and without brackets, any other host, and the port.
-var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+)\]|([0-9a-f]*:[0-9a-f]*:[0-9a-f:]*)|([\w.-]+))(?::(\d+))?(?:/\d+)?`)
-
-// Monitors resolves the value of a mon_host option to the monitors' addresses for protocol version 2.
-func Monitors(ctx context.Context, monHost string) (list []netip.AddrPort, err error) {
-	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
-		port, err := strconv.ParseUint(m[5], 10, 16)
-		switch {
-		case err != nil, port == monitorPortV1 && m[1] != "v2:":
-			port = monitorPortV2
-		case m[1] == "v1:":
-			continue
-		}
-		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", m[2]+m[3]+m[4]) // the other monitors suffice
-		for _, a := range addresses {
-			if at := netip.AddrPortFrom(a.Unmap(), uint16(port)); !slices.Contains(list, at) {
-				list = append(list, at)
-			}
-		}
-	}
-	if len(list) == 0 {
-		return nil, fmt.Errorf("no monitor in %q has an address for Ceph's protocol version 2", monHost)
-	}
-	return list, nil
 }

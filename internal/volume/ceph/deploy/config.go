@@ -86,7 +86,7 @@ mgr_module_path = %s
 public_addrv = %s
 `, n.FSID, n.Monitors, n.Address, !ipv6, ipv6, cephrecord.FirstDaemonPort, cephrecord.LastDaemonPort, n.RunDir, n.Dir,
 		strings.Join(append(n.Location.parents(), "host="+n.Location.Host), " "), modulePath,
-		classDirOption()+cephcli.FailoverOptions+fixedOptions, MonHost(n.Address))
+		classDirOption()+cephcli.CommonOptions+fixedOptions, MonHost(n.Address))
 }
 
 // classDirOption returns the line that locates the OSDs' plugins, which RBD needs, or "" to keep the

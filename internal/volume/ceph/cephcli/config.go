@@ -1,0 +1,107 @@
+package cephcli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/google/renameio/v2"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+)
+
+// CommonOptions holds the ceph.conf options of all clients and daemons.
+const CommonOptions = `# By default, a client also accepts a monitor that has no key, and then obeys it.
+auth_client_required = cephx
+ms_mon_client_mode = secure
+
+# Leave a silent monitor as quickly as the other monitors do.
+mon_client_hunt_interval = 1
+mon_client_ping_interval = 1
+mon_client_ping_timeout = 3
+
+# A client learns that a silent OSD is down only by requesting a new OSD map, which by default it does
+# after waiting for 10 to 15 s. This timeout does not fail the request.
+objecter_timeout = 0.5
+objecter_tick_interval = 0.5
+`
+
+// Config returns the content of a ceph.conf for a client. A client contacts all monitors at once,
+// because the server of any one may have failed.
+func Config(fsid string, monitors []netip.AddrPort, key string) []byte {
+	var monHost []string
+	for _, at := range monitors {
+		monHost = append(monHost, "v2:"+at.String())
+	}
+	return fmt.Appendf(nil, `[global]
+fsid = %s
+mon_host = %s
+key = %s
+keyring = /dev/null
+log_file = ""
+admin_socket = ""
+client_mount_timeout = 10
+mon_client_hunt_parallel = 5
+%s`, fsid, strings.Join(monHost, ","), key, CommonOptions)
+}
+
+// New writes a client configuration that only its owner can read to path, and returns a Client that
+// uses it. The file is replaced atomically, and only if it differs.
+func New(ctx context.Context, path string, c *argonv1.CephConnection, key string) (*Client, error) {
+	if strings.ContainsAny(c.GetFsid()+key, "\r\n") {
+		return nil, errors.New("write Ceph client configuration: a value contains a line break")
+	}
+	monitors, err := resolveMonitors(ctx, c.GetMonitors())
+	if err != nil {
+		return nil, err
+	}
+	config := Config(c.GetFsid(), monitors, key)
+	if old, _ := os.ReadFile(path); !bytes.Equal(old, config) {
+		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), renameio.WriteFile(path, config, 0o600))
+		if err != nil {
+			return nil, fmt.Errorf("write Ceph client configuration: %w", err)
+		}
+	}
+	return &Client{Conf: path, Monitors: monitors, User: c.GetUser(), Pool: c.GetPool(), FileSystem: c.GetFileSystem()}, nil
+}
+
+// These are the monitors' default ports for the two versions of Ceph's protocol.
+const monitorPortV1, monitorPortV2 = 6789, 3300
+
+// monitorPattern matches one address in Ceph's mon_host option. The groups are the protocol version,
+// an IPv6 address with and without brackets, any other host, and the port.
+var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+)\]|([0-9a-f]*:[0-9a-f]*:[0-9a-f:]*)|([\w.-]+))(?::(\d+))?(?:/\d+)?`)
+
+// resolveMonitors resolves the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
+// Version 1 is never used, because it cannot protect the configuration that a monitor sends, which can make a client load code.
+func resolveMonitors(ctx context.Context, monHost string) (list []netip.AddrPort, err error) {
+	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
+		port, err := strconv.ParseUint(m[5], 10, 16)
+		switch {
+		case err != nil, port == monitorPortV1 && m[1] != "v2:":
+			port = monitorPortV2
+		case m[1] == "v1:":
+			continue
+		}
+		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", m[2]+m[3]+m[4]) // the other monitors suffice
+		for _, a := range addresses {
+			if at := netip.AddrPortFrom(a.Unmap(), uint16(port)); !slices.Contains(list, at) {
+				list = append(list, at)
+			}
+		}
+	}
+	if len(list) == 0 {
+		return nil, fmt.Errorf("no monitor in %q has an address for Ceph's protocol version 2", monHost)
+	}
+	slices.SortFunc(list, netip.AddrPort.Compare)
+	return list, nil
+}
