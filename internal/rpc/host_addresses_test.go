@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 )
 
@@ -26,6 +27,9 @@ func TestHostAddresses(t *testing.T) {
 	}
 	tooNear := lan("lab", "10.91.0.1-10.91.0.9")
 	w.must(lan("lab", "10.91.0.100-10.91.0.109"))
+	w.must(w.store.Stores.Create(t.Context(), &catalogv1.Store{
+		Meta: &argonv1.Meta{Name: "big"}, Status: &catalogv1.StoreStatus{DaemonAddresses: []string{"10.91.0.7", "10.92.0.7"}},
+	}))
 	asks := func(name, ip string) error {
 		_, err := w.create(machineInNetworks(name, "lab="+ip))
 		return err
@@ -41,6 +45,9 @@ func TestHostAddresses(t *testing.T) {
 		"floating IP with the gateway address":     {w.createFloatingIP("new", "lab", "10.91.0.254", "web"), "gateway"},
 		"floating IP with the broadcast address":   {w.createFloatingIP("new", "lab", "10.91.0.255", "web"), "network or broadcast address"},
 		"floating IP outside the servers' subnets": {w.createFloatingIP("new", "office", "198.51.100.7", "web"), "none would answer"},
+		"machine with a monitor's address":         {asks("m", "10.91.0.7"), "a Ceph store has"},
+		"floating IP with a monitor's address":     {w.createFloatingIP("new", "lab", "10.91.0.7", "web"), "a Ceph store has"},
+		"network containing a monitor's address":   {w.createOverlay("10.92.0.0/24"), "of a Ceph store"},
 		"machine with an invalid address":          {asks("m", "foo"), "invalid IP address"},
 	} {
 		if tc.err == nil || !strings.Contains(tc.err.Error(), tc.says) {

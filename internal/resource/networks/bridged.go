@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
 )
 
 // This file validates bridged networks, which are external networks that are reached through the
@@ -215,24 +214,19 @@ func checkOnLink(st *catalog.State, is resource.Object, a netip.Addr) error {
 
 // checkAddress returns an error if an address cannot be assigned to a machine in the network. In a
 // bridged network the operator is responsible for choosing a free address, so the only conflicts
-// detected are with servers, floating IPs, the console IP, the gateway and the BGP peer.
+// detected are with the cluster's infrastructure, floating IPs, the gateway and the BGP peer.
 func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a netip.Addr) error {
 	lan := n.GetSpec().GetBridged()
 	if lan == nil {
 		return ipam.Check(p, a)
 	}
-	for s := range st.Servers.Values() {
-		if slices.Contains(record.HostAddresses(s), a) {
-			return fmt.Errorf("%s has the address %s already", resource.Object{Kind: "server", Name: s.GetMeta().GetName()}, a)
-		}
+	if owner, ok := infrastructure(st)[a]; ok {
+		return fmt.Errorf("%s has the address %s already", owner, a)
 	}
 	for other := range st.FloatingIPs.Values() {
 		if other.GetSpec().GetNetworkId() == n.GetMeta().GetId() && slices.Contains(other.GetSpec().GetIps(), a.String()) {
 			return fmt.Errorf("%s has the address %s already", resource.Describe(st, "floating-ip", other), a)
 		}
-	}
-	if a == consoleip.Of(st.Cluster) {
-		return fmt.Errorf("address %s is the console IP", a)
 	}
 	if a.String() == lan.GetGateway() {
 		return fmt.Errorf("address %s belongs to the gateway", a)

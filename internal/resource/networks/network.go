@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // maxVNI is the highest VXLAN network identifier, which has 24 bits (RFC 7348).
@@ -198,7 +199,7 @@ func routedSubnets(st *catalog.State, skipConfined bool) []netip.Prefix {
 }
 
 // takenSubnets returns the address ranges that are already in use, with the owner of each: the
-// subnets of existing networks, the servers' addresses and the floating IPs. A new network must not
+// subnets of existing networks, the infrastructure and the floating IPs. A new network must not
 // overlap them, or a server's traffic to these addresses would be routed into that network.
 func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for n := range st.Networks.Values() {
@@ -206,11 +207,9 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 			taken, whose = append(taken, p), append(whose, resource.Describe(st, "network", n))
 		}
 	}
-	for s := range st.Servers.Values() {
-		for _, a := range record.HostAddresses(s) {
-			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())),
-				append(whose, resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String())
-		}
+	owners := infrastructure(st)
+	for _, a := range slices.SortedFunc(maps.Keys(owners), netip.Addr.Compare) {
+		taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, owners[a])
 	}
 	for follows := range st.FloatingIPs.Values() {
 		for _, text := range follows.GetSpec().GetIps() {
@@ -219,10 +218,24 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 			}
 		}
 	}
-	if a := consoleip.Of(st.Cluster); a.IsValid() {
-		taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, "the console")
-	}
 	return taken, whose
+}
+
+// infrastructure returns the owners of the addresses of the servers, the console and the daemons of Ceph stores.
+func infrastructure(st *catalog.State) map[netip.Addr]string {
+	owners := map[netip.Addr]string{}
+	for _, a := range driver.ExternalAddresses(st) {
+		owners[a] = "a Ceph store"
+	}
+	for s := range st.Servers.Values() {
+		for _, a := range record.HostAddresses(s) {
+			owners[a] = resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String()
+		}
+	}
+	if a := consoleip.Of(st.Cluster); a.IsValid() {
+		owners[a] = "the console"
+	}
+	return owners
 }
 
 // freeVNI returns the lowest unused VNI.
