@@ -26,8 +26,8 @@ const (
 	maxFrames = 2048
 	// maxMarkedBytes limits the frames that one Mark takes over from the kernel. It drops the others.
 	maxMarkedBytes = 16 << 20
-	// maxFrameBytes has space for a frame with segmentation offload, and its virtio header.
-	maxFrameBytes = 66 << 10
+	// maxFrameBytes has space for a frame and its virtio header.
+	maxFrameBytes = ingress.MaxFrameBytes + 16
 	// releasedMark is the packet mark of a released frame. markOffset is the position of that field in struct __sk_buff.
 	releasedMark, markOffset = 0x61726768, 8
 )

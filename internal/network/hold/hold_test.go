@@ -1,6 +1,7 @@
 package hold
 
 import (
+	"bytes"
 	"errors"
 	"net"
 	"os"
@@ -8,7 +9,9 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/network/ingress"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
 
@@ -97,4 +100,27 @@ func TestPacketsAreDroppedUntilTheEnd(t *testing.T) {
 	}
 	b.send("passed")
 	b.expect("passed")
+}
+
+// The kernel would keep a huge frame in memory, or split it into millions of segments.
+func TestOnlyGuardedFramesAreHeld(t *testing.T) {
+	tap := &netlink.Tuntap{
+		LinkAttrs: netlink.LinkAttrs{Name: "tap"}, Mode: netlink.TUNTAP_MODE_TAP, Queues: 1, NonPersist: true, Flags: netlink.TUNTAP_NO_PI,
+	}
+	b := &testbed{T: t, host: networktest.NewHost(t)}
+	b.host.Do(func() error {
+		guard, _ := ingress.NewGuard() // Checksums do not matter here.
+		return errors.Join(netlink.LinkAdd(tap), netlink.LinkSetUp(tap), guard.Protect(tap))
+	})
+	defer tap.Fds[0].Close()
+	q := b.start()
+	for _, size := range []int{500_000, 100} {
+		if _, err := tap.Fds[0].Write(bytes.Repeat([]byte{0x88}, size)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, _ = unix.Poll([]unix.PollFd{{Fd: int32(q.taps[0]), Events: unix.POLLIN}}, 60_000)
+	if n, err := unix.Read(q.taps[0], q.buffer); err != nil || n > 200 {
+		t.Errorf("the first held frame has %d bytes: %v", n, err)
+	}
 }

@@ -22,6 +22,9 @@ const (
 	ipv6Payload   = networkHeader + 40
 )
 
+// MaxFrameBytes is the size of the largest frame that passes the Guard. It suffices for any IP packet. vhost-net has no such limit.
+const MaxFrameBytes = 65 << 10
+
 // These are offsets in struct __sk_buff.
 const frameLength, segmentSize = 0, 176
 
@@ -58,6 +61,7 @@ func guardWithoutChecksums() Guard { return guardWith(asm.Instructions{asm.Ja.La
 func guardWith(passIfComplete, checkChecksum asm.Instructions) Guard {
 	return Guard{slices.Concat(
 		dropLinkLocal(),
+		asm.Instructions{asm.LoadMem(asm.R0, frame, frameLength, asm.Word), asm.JGT.Imm(asm.R0, MaxFrameBytes, "drop")},
 		asm.Instructions{asm.LoadMem(asm.R0, frame, segmentSize, asm.Word), asm.JNE.Imm(asm.R0, 0, "offloaded")},
 		passIfComplete,
 		findTransportHeader(), dropOtherProtocols(), dropInconsistentSegments(),

@@ -17,9 +17,9 @@ import (
 type Stage uint16
 
 const (
-	// StageHold delays the frames of a fault-tolerant machine.
-	StageHold Stage = iota + 1
-	stageGuard
+	stageGuard Stage = iota + 1
+	// StageHold delays the frames of a fault-tolerant machine. It follows the guard, because it may segment them.
+	StageHold
 )
 
 // These are the results of a program (TC_ACT_UNSPEC and TC_ACT_SHOT in tc-bpf(8)).
