@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -409,5 +410,65 @@ func testForwardedPorts(t *testing.T, o *floatingIPEnv, other string) {
 	_, err = conn.Write([]byte("?"))
 	if _, failed := conn.Read(make([]byte, 10)); err != nil || failed != nil {
 		t.Errorf("UDP: write error %v, read error %v", err, failed)
+	}
+}
+
+func TestFloatingIPHidesOverlays(t *testing.T) {
+	testHidesOverlays(t, newFloatingIPEnv(t), "10.7.0.3", "10.8.0.3")
+}
+
+// testHidesOverlays checks that a workload on the same server appears neither with its own address, which another project can
+// choose, nor with the gateway's, which passes every firewall. The arguments are addresses in the machine's network and in another.
+func testHidesOverlays(t *testing.T, o *floatingIPEnv, near, far string) {
+	o.startOn(0)
+	s := o.servers[0]
+	var ln net.Listener
+	o.machine.Do(func() (err error) { ln, err = net.Listen("tcp", ":7"); return err })
+	defer ln.Close()
+	neighbour, stranger := newGuest(t, "db", "52:54:00:00:00:03", near), newGuest(t, "spy", "52:54:00:00:00:04", far)
+	farSubnet := netip.PrefixFrom(stranger.Addresses[0], o.subnet.Bits()).Masked()
+	networks := []layout.Network{s.networks[0], {ID: "spy", Name: "spy", Number: 2, NAT: true, Subnets: []netip.Prefix{farSubnet}}}
+	for i, g := range []*guest{neighbour, stranger} {
+		g.start(s)
+		g.Do(func() error {
+			return netlink.RouteAdd(&netlink.Route{Gw: ipam.Gateway(networks[i].Subnets[0]).AsSlice()})
+		})
+		g.Tap, g.Local = layout.TapName(g.Machine, g.MAC), true
+		networks[i].Members = append(slices.Clone(networks[i].Members), g.Member)
+	}
+	s.apply(networks...)
+	target := netip.AddrPortFrom(o.floatingIP, 7).String()
+	check := func(g *guest, port int) {
+		g.Do(func() error {
+			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{Port: port}, Timeout: 10 * time.Second}).Dial("tcp", target)
+			if err == nil {
+				t.Cleanup(func() { _ = conn.Close() })
+			}
+			return err
+		})
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if from := netip.MustParseAddrPort(conn.RemoteAddr().String()); from.Addr() != o.floatingIP || from.Port() < 1024 {
+			t.Errorf("%s connected from %s", g.Machine, from)
+		}
+		_ = conn.Close()
+	}
+	check(neighbour, 700)
+	check(stranger, 700)
+	s.Do(func() error { // br_netfilter, if it is loaded, takes another path, on which a machine cannot reach itself.
+		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-iptables", []byte("0"), 0)
+		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-ip6tables", []byte("0"), 0)
+		return nil
+	})
+	check(neighbour, 701)
+	check(o.machine, 701)
+	networks = slices.Clone(networks)
+	networks[1].NAT, networks[1].Isolated = false, true
+	s.apply(networks...)
+	if conn, err := dial(stranger.Host, "tcp", target, time.Second); err == nil {
+		_ = conn.Close()
+		t.Error("a machine in an isolated network reached the floating IP")
 	}
 }

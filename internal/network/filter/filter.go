@@ -380,6 +380,9 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 	// Bridged traffic also passes through this chain on hosts with br_netfilter enabled.
 	for _, n := range networks {
 		forward.add(join(from(n.Bridge()+"\x00"), to(n.Bridge()+"\x00"), accept))
+		if n.Isolated {
+			forward.add(join(from(n.Bridge()+"\x00"), drop), join(to(n.Bridge()+"\x00"), drop))
+		}
 	}
 	for _, dhcp := range matchDHCP() { // Firewall rules do not apply to DHCP, so it must not be routed.
 		forward.add(join(from(bridges), dhcp, drop), join(to(bridges), dhcp, drop))
@@ -389,9 +392,6 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 	// A machine must not be able to forge packets for another server's tunnel.
 	forward.add(join(from(bridges), protocol(udp), tunnelPorts(), drop), join(from(bridges), to(bridges), drop))
 	for _, n := range networks {
-		if n.Isolated {
-			forward.add(join(from(n.Bridge()+"\x00"), drop), join(to(n.Bridge()+"\x00"), drop))
-		}
 		for _, p := range subnets(n, t) {
 			if n.NAT {
 				out.add(masquerade(join(source(p), not(to(bridges))))...)

@@ -16,17 +16,21 @@ import (
 // masquerade returns the rules that give the matching flows an address of the server as their source.
 func masquerade(match exprs) []exprs {
 	from := func(first uint16, random bool) exprs {
-		return exprs{
-			&expr.Immediate{Register: 1, Data: binaryutil.BigEndian.PutUint16(first)},
-			&expr.Immediate{Register: 2, Data: binaryutil.BigEndian.PutUint16(math.MaxUint16)},
-			&expr.Masq{ToPorts: true, FullyRandom: random, RegProtoMin: 1, RegProtoMax: 2},
-		}
+		return append(loadPortRange(1, first), &expr.Masq{ToPorts: true, FullyRandom: random, RegProtoMin: 1, RegProtoMax: 2})
 	}
 	return []exprs{
 		// The server may listen on a TCP port in this range, so the workload must not choose one.
 		join(match, protocol(tcp), from(layout.FirstNATPortTCP, true)),
 		join(match, protocol(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.
 		join(match, exprs{&expr.Masq{}}),
+	}
+}
+
+// loadPortRange loads a port into a register, and the highest port into the next one.
+func loadPortRange(register uint32, first uint16) exprs {
+	return exprs{
+		&expr.Immediate{Register: register, Data: binaryutil.BigEndian.PutUint16(first)},
+		&expr.Immediate{Register: register + 1, Data: binaryutil.BigEndian.PutUint16(math.MaxUint16)},
 	}
 }
 

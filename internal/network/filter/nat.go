@@ -62,16 +62,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
-	// Apply hairpin NAT. Without it, a machine would reply directly to a client on the same
-	// network, and the reply would bypass the address translation.
-	back := natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	for _, n := range networks {
-		for _, p := range subnets(n, t) {
-			if len(n.FloatingIPs) > 0 {
-				back.add(masquerade(join(source(p), to(n.Bridge()+"\x00"), redirected()))...)
-			}
-		}
-	}
+	hideOverlays(natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), t, networks, m.ours)
 	// The floating IPs are local addresses of the server, but the server's own services must not be
 	// reachable on them.
 	filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
@@ -81,6 +72,32 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 		join(addressInSet(m.ours, v.destination, v.size), drop),
 	)
 	return nil
+}
+
+// hideOverlays gives a workload's connection to a floating IP that same address as its source (hairpin NAT). Otherwise a machine
+// would reply directly to a client in its own network, and would trust addresses that another project can choose. The gateway's
+// address would not do, because firewalls always admit it.
+func hideOverlays(back rules, t *nftables.Table, networks []layout.Network, floatingIPs *nftables.Set) {
+	originalDestination := &expr.Ct{Register: keyAddress, Key: expr.CtKeyDSTIP}
+	if t.Family == nftables.TableFamilyIPv6 {
+		originalDestination.Key = expr.CtKeyDSTIP6
+	}
+	toFloatingIP := exprs{originalDestination, &expr.Lookup{SourceRegister: keyAddress, SetName: floatingIPs.Name, SetID: floatingIPs.ID}}
+	translate := expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(t.Family), RegAddrMin: keyAddress}
+	withPort := translate
+	withPort.RegProtoMin, withPort.RegProtoMax = unix.NFT_REG_3, unix.NFT_REG_4
+	unprivileged := loadPortRange(withPort.RegProtoMin, layout.FirstNATPortTCP) // NFS servers trust privileged ports.
+	for _, n := range networks {
+		for _, p := range subnets(n, t) {
+			if n.LAN == "" {
+				match := join(source(p), toFloatingIP)
+				back.add(
+					join(match, protocol(tcp), unprivileged, exprs{originalDestination, &withPort}),
+					join(match, exprs{originalDestination, &translate}),
+				)
+			}
+		}
+	}
 }
 
 // dropStaleAdvertisements returns a rule that drops neighbour advertisements for a floating IP that
