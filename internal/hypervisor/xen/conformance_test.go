@@ -134,6 +134,11 @@ func conforms(t *testing.T, mode argonv1.XenMode, socket string) {
 		Runner: newRunner(t), RunnerPID: os.Getpid(), Shim: []string{"/proc/self/exe", "shim"},
 		Dir: func(id string) string { return filepath.Join(root, id) }, SpoolDir: root, HelperDir: root, Log: slog.Default(),
 	}
+	defer func() { // A guest can fill QEMU's log.
+		if logs, _ := filepath.Glob("/var/log/xen/qemu-dm-*"); len(logs) > 0 {
+			t.Errorf("logs were left outside the guests' directories: %v", logs)
+		}
+	}()
 	hypervisortest.Run(t, hypervisortest.Options{
 		NoDiskLimits: true, BootMessage: "boot, counter was",
 		Open: func() (hypervisor.Hypervisor, func()) {

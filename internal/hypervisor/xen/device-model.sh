@@ -1,4 +1,4 @@
-#!/bin/sh
+#!/bin/bash
 # Starts QEMU for an HVM domain, and works around faults of dm_restrict.
 set -- @QEMU@ "$@"
 # Xen 4.20 first runs "qemu -S" to probe its options, and does not wait for it to exit. The probe must
@@ -12,4 +12,7 @@ for arg; do
 	set -- "$@" "$arg"
 	shift
 done
-exec "$@"
+# A guest can make QEMU log without end, and nothing removes libxl's logs. Keep only the first 64 KiB, in the guest's directory.
+log=$(readlink /proc/$$/fd/2)
+[[ $log != /var/log/xen/qemu-dm-* ]] || rm "$log"
+exec "$@" > >(stdbuf -o0 head -c 65536 >device-model.log; exec cat >/dev/null) 2>&1
