@@ -83,6 +83,9 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	if boot != nil && (hardware.WantsXen(spec.GetModel()) ||
 		!m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
+		if boot.GetInitrd() != "" {
+			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "initrd " + boot.GetInitrd() + " on Xen"})
+		}
 	}
 	return needs
 }
