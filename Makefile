@@ -35,7 +35,8 @@ GUEST_NEEDS := cpio=cpio mkfs.ext4=e2fsprogs sfdisk=fdisk grub-mkimage=grub-comm
 TEST_NEEDS  := cryptsetup=cryptsetup-bin nbdcopy=libnbd-bin nbdsh=python3-libnbd fio=fio losetup=mount bzip2=bzip2 curl=curl nft=nftables iptables-legacy=iptables \
 	/usr/share/OVMF/OVMF_CODE_4M.fd=ovmf swtpm=swtpm /usr/lib/memtest86+/memtest86+x64.iso=memtest86+ \
 	virsh=libvirt-clients mkfs.xfs=xfsprogs mkfs.btrfs=btrfs-progs runc=runc catatonit=catatonit busybox=busybox-static \
-	mkfs.vfat=dosfstools mcopy=mtools mkntfs=ntfs-3g vgcreate=lvm2 /lib/systemd/systemd-networkd=systemd sshd=openssh-server
+	mkfs.vfat=dosfstools mcopy=mtools mkntfs=ntfs-3g vgcreate=lvm2 /lib/systemd/systemd-networkd=systemd sshd=openssh-server \
+	udevadm=udev
 # Dependencies of the race detector and of the guest images for the larger test tiers.
 CI_NEEDS    := gcc=gcc /usr/include/stdlib.h=libc6-dev mmdebstrap=mmdebstrap fakeroot=fakeroot ssh=openssh-client \
 	/usr/lib/grub/x86_64-efi/fat.mod=grub-efi-amd64-bin xorriso=xorriso \

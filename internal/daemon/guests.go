@@ -23,6 +23,7 @@ import (
 	"github.com/argon-cluster/argon/internal/host/proc"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/host/supervisor"
+	"github.com/argon-cluster/argon/internal/host/udev"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -52,6 +53,11 @@ func RunSupervised(ctx context.Context, o Options, qemuBinary string) error {
 	}
 	if err != nil {
 		return err
+	}
+	if os.Geteuid() == 0 {
+		if err := udev.InstallRules(ctx, udev.RunDir); err != nil {
+			o.Log.Warn("udev may act on the content of volumes", "err", err)
+		}
 	}
 	if o.startID, err = host.ProcessID(os.Getppid()); err != nil {
 		return fmt.Errorf("identify supervisor: %w", err)

@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/secrets"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/host/udev"
 	"github.com/argon-cluster/argon/internal/image/guestinit/initconfig"
 	"github.com/argon-cluster/argon/internal/image/seed"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
@@ -49,7 +50,7 @@ func (s Seeds) Write(ctx context.Context, dir string, m *catalogv1.Machine) (str
 	if err != nil {
 		return "", err
 	}
-	path := filepath.Join(dir, "seed.iso")
+	path := filepath.Join(dir, udev.Untrusted+"seed.iso") // Xen attaches it to a loop device.
 	return path, seed.Write(path, files)
 }
 

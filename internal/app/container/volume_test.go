@@ -4,8 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +19,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/app/container"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
+	"github.com/argon-cluster/argon/internal/host/udev"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
 	"github.com/argon-cluster/argon/internal/volume/volumetest"
 )
@@ -58,6 +64,36 @@ func TestVolume(t *testing.T) {
 	want := "err cat: can't open '/data/x': No such file or directory\nout ready\nout x\nout 1\nout ready\nout x\nout 1\nout 1\nout ready\n"
 	if got := h.log(t, "a"); got != want {
 		t.Errorf("got log:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+// probeScript applies udev's rules to the device $1, with $0 as udev's runtime directory. It leaves the host unchanged.
+const probeScript = `mount -t tmpfs none /run && mkdir /run/udev && mount --bind "$0" /run/udev &&
+	mount -t tmpfs none /dev && mknod "/dev/$1" b $(tr : ' ' <"/sys/block/$1/dev") && udevadm test "/sys/block/$1"`
+
+func TestUdevProbesNoDeviceOfAContainer(t *testing.T) {
+	if _, err := exec.LookPath("udevadm"); err != nil {
+		t.Skip("needs the package udev")
+	}
+	_, socket := newVolume(t)
+	s := shell("sleep 3600")
+	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
+	mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", newHost(t).run(t, s).PID()))
+	devices := slices.Compact(regexp.MustCompile(`\b(loop|nbd)\d+`).FindAllString(string(mounts), -1))
+	if len(devices) < 2 {
+		t.Fatalf("found %v, want the writable layer and the volume: %v", devices, err)
+	}
+	withRules := t.TempDir()
+	if err := udev.InstallRules(t.Context(), withRules); err != nil {
+		t.Fatal(err)
+	}
+	for _, device := range devices {
+		for runDir, want := range map[string]bool{t.TempDir(): true, withRules: false} {
+			out, err := exec.Command("unshare", "--mount", "sh", "-c", probeScript, runDir, device).CombinedOutput()
+			if probed := bytes.Contains(out, []byte("ID_FS_TYPE=ext4")); err != nil || probed != want {
+				t.Errorf("%s: probed = %t, want %t: %v\n%s", device, probed, want, err, out)
+			}
+		}
 	}
 }
 

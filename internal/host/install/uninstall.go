@@ -45,7 +45,7 @@ func (o Options) stop(ctx context.Context) error {
 
 func (o Options) removeFiles(ctx context.Context) error {
 	hadXen := o.exists(xenGrubFile)
-	if err := o.remove(xenGrubFile, xenModuleFile, xenUdevFile); err != nil {
+	if err := o.remove(xenGrubFile, xenModuleFile); err != nil {
 		return err
 	}
 	if hadXen {

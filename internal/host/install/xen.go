@@ -33,10 +33,6 @@ esac
 	xenModuleText = `# NBD devices hold the disks of Xen machines, whose partition tables dom0 must not parse.
 options nbd max_part=0
 `
-	xenUdevFile = "/etc/udev/rules.d/59-argon-xen.rules"
-	xenUdevText = `# NBD devices hold the disks of Xen machines. Dom0 must not probe them or activate their LVM volumes.
-SUBSYSTEM=="block", KERNEL=="nbd*", ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"
-`
 )
 
 var xenDependencies = []Dependency{
@@ -56,7 +52,6 @@ func (o Options) prepareXen(ctx context.Context) error {
 	for _, f := range []struct{ path, text string }{
 		{xenGrubFile, fmt.Sprintf(xenGrubText, dom0MiB(host.TotalMemory()>>20))},
 		{xenModuleFile, xenModuleText},
-		{xenUdevFile, xenUdevText},
 	} {
 		if o.exists(f.path) {
 			continue

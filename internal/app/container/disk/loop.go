@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/udev"
 )
 
 // This file implements the loop frontend, for hosts without kernel NBD support. A FUSE server
@@ -49,7 +51,9 @@ func newLoopFrontend(o Options) (frontend, error) {
 }
 
 // file returns the path of the FUSE file that exposes the volume.
-func (l *loopFrontend) file() string { return l.opts.At + ".volume" }
+func (l *loopFrontend) file() string {
+	return filepath.Join(filepath.Dir(l.opts.At), udev.Untrusted+filepath.Base(l.opts.At))
+}
 
 func (l *loopFrontend) Path() string          { return l.held.Name() }
 func (l *loopFrontend) Gone() <-chan struct{} { return l.ended }
@@ -111,7 +115,7 @@ func startFlusher(cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// attach creates a loop device backed by the file at path.
+// attach creates a loop device backed by the file at path, whose name must start with udev.Untrusted.
 func attach(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/host/udev"
 )
 
 // MountScratch mounts a new, empty file system of the given size in bytes. The "at" argument is the
@@ -13,7 +15,7 @@ import (
 // the space that is written, and the kernel frees that space when the last mount is gone. The
 // content does not survive a crash.
 func MountScratch(dir, at string, size int64) error {
-	f, err := os.CreateTemp(dir, "scratch-")
+	f, err := os.CreateTemp(dir, udev.Untrusted)
 	if err != nil {
 		return err
 	}
