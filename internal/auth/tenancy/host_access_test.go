@@ -1,0 +1,23 @@
+package tenancy
+
+import (
+	"slices"
+	"testing"
+
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
+)
+
+// An editor may keep a need that an admin has admitted, so the need must name each file that xl parses.
+func TestXenNeedsNameTheKernelAndTheInitrd(t *testing.T) {
+	needs := NeedsOf(catalog.NewState(), &catalogv1.Machine{Spec: &argonv1.MachineSpec{
+		Model:      &argonv1.Model{Hypervisor: argonv1.Hypervisor_HYPERVISOR_XEN},
+		DirectBoot: &argonv1.DirectBoot{Kernel: "k", Initrd: "i"},
+	}})
+	for _, what := range []string{"kernel k on Xen", "initrd i on Xen"} {
+		if !slices.Contains(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, what}) {
+			t.Errorf("%q is not among %v", what, needs)
+		}
+	}
+}
