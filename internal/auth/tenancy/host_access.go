@@ -18,11 +18,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
+	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
-
-// firstUnprivilegedPort is the lowest port that a Linux process can bind without being root.
-const firstUnprivilegedPort = 1024
 
 // Need is one use of a host feature by a workload.
 type Need struct {
@@ -137,7 +135,7 @@ var restrictedFields = sync.OnceValue(func() []schema.Field {
 func portNeeds(w record.Workload, p *argonv1.PublishedPort) (needs []Need) {
 	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
 	port := "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())
-	if p.GetClusterPort() < firstUnprivilegedPort {
+	if p.GetClusterPort() < share.FirstUnprivilegedPort {
 		needs = append(needs, Need{feature, port})
 	}
 	if a := record.PortAddress(p); a.IsLoopback() {

@@ -21,16 +21,14 @@ import (
 	"github.com/argon-cluster/argon/internal/share"
 )
 
-// firstUnprivilegedPort is the lowest TCP port that does not require root on a client.
-const firstUnprivilegedPort = 1024
-
 // Admit atomically replaces the rules of the caller's network namespace, so that the NFS port
 // accepts only loopback traffic and packets from privileged ports of the given clients. The rules
 // are stateless, so they also cut the connections of a client that has lost its access.
 func Admit(clients []share.Client) error {
 	rules := [][]expr.Any{
 		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)), accept()},
-		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(firstUnprivilegedPort)}, reset()),
+		dropIPv6Fragments(),
+		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(share.FirstUnprivilegedPort)}, reset()),
 	}
 	for _, c := range clients {
 		if c.Denied {
@@ -47,7 +45,7 @@ func Admit(clients []share.Client) error {
 // ID. netns is a file descriptor of the container's network namespace.
 func RestrictToRoot(netns int) error {
 	rule := append(toNFS(),
-		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(firstUnprivilegedPort)},
+		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(share.FirstUnprivilegedPort)},
 		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
 		reset())
 	return replace("argon_share", filterChain(nftables.ChainHookOutput), [][]expr.Any{rule}, nftables.WithNetNSFd(netns))
@@ -110,6 +108,16 @@ func toNFS() []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{unix.IPPROTO_TCP}),
 		transport(destinationPort), equals(port(share.Port)),
+	}
+}
+
+// dropIPv6Fragments returns a rule against fragments, which can hide their ports. Unlike those of IPv4, they are reassembled only
+// after the input hook. TCP does not need them.
+func dropIPv6Fragments() []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, equals([]byte{unix.NFPROTO_IPV6}),
+		&expr.Exthdr{Op: expr.ExthdrOpIpv6, Type: unix.IPPROTO_FRAGMENT, Len: 1, Flags: unix.NFT_EXTHDR_F_PRESENT, DestRegister: 1},
+		equals([]byte{1}), &expr.Verdict{Kind: expr.VerdictDrop},
 	}
 }
 
