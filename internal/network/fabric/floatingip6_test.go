@@ -78,8 +78,8 @@ func TestFloatingIPPortsIPv6(t *testing.T) {
 	testForwardedPorts(t, newFloatingIPEnv6(t, forwardedPorts...), "fd07::3")
 }
 
-func TestFloatingIPHidesOverlaysIPv6(t *testing.T) {
-	testHidesOverlays(t, newFloatingIPEnv6(t), "fd07::3", "fd08::3")
+func TestFloatingIPHidesWorkloadsIPv6(t *testing.T) {
+	testHidesWorkloads(t, newFloatingIPEnv6(t), "fd07::3", "fd08::3")
 }
 
 func TestLeaseExpiryIPv6(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv6(t)) }

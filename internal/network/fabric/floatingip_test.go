@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -413,13 +414,13 @@ func testForwardedPorts(t *testing.T, o *floatingIPEnv, other string) {
 	}
 }
 
-func TestFloatingIPHidesOverlays(t *testing.T) {
-	testHidesOverlays(t, newFloatingIPEnv(t), "10.7.0.3", "10.8.0.3")
+func TestFloatingIPHidesWorkloads(t *testing.T) {
+	testHidesWorkloads(t, newFloatingIPEnv(t), "10.7.0.3", "10.8.0.3")
 }
 
-// testHidesOverlays checks that a workload on the same server appears neither with its own address, which another project can
+// testHidesWorkloads checks that a workload on the same server appears neither with its own address, which another project can
 // choose, nor with the gateway's, which passes every firewall. The arguments are addresses in the machine's network and in another.
-func testHidesOverlays(t *testing.T, o *floatingIPEnv, near, far string) {
+func testHidesWorkloads(t *testing.T, o *floatingIPEnv, near, far string) {
 	o.startOn(0)
 	s := o.servers[0]
 	var ln net.Listener
@@ -471,4 +472,61 @@ func testHidesOverlays(t *testing.T, o *floatingIPEnv, near, far string) {
 		_ = conn.Close()
 		t.Error("a machine in an isolated network reached the floating IP")
 	}
+}
+
+func TestHostNetworkCannotPoseAsAClient(t *testing.T) {
+	o := newFloatingIPEnv(t)
+	o.startOn(0)
+	var own net.Listener
+	o.machine.Do(func() (err error) { own, err = net.Listen("tcp", ":7"); return err })
+	defer own.Close()
+	for _, port := range []string{":7", ":2049"} {
+		var ln net.Listener
+		o.client.Do(func() (err error) { ln, err = net.Listen("tcp", port); return err })
+		defer ln.Close()
+	}
+	posed := o.client.Capture("lan0", slices.Concat(o.floatingIP.AsSlice(), o.clientIP.AsSlice()))
+	for _, c := range []struct {
+		from, to string
+		connects bool
+	}{
+		{"10.91.0.1:700", "10.91.0.254:7", true},
+		{"10.91.0.1:7000", "10.91.0.254:2049", true},
+		{"10.91.0.1:701", "10.91.0.254:2049", false},
+		{"10.91.0.50:702", "10.91.0.254:7", false},
+		{"10.91.0.1:703", "10.91.0.50:7", true},
+	} {
+		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.from)), Timeout: time.Second, Control: markAsHostNetwork}
+		if c.connects {
+			d.Timeout = 30 * time.Second
+		}
+		err := o.servers[0].Try(func() error {
+			conn, err := d.Dial("tcp", c.to)
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		})
+		if (err == nil) != c.connects {
+			t.Fatalf("connect from %s to %s: %v", c.from, c.to, err)
+		}
+	}
+	if posed() {
+		t.Error("the server sent a packet from the floating IP")
+	}
+	conn, err := own.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if from := netip.MustParseAddrPort(conn.RemoteAddr().String()); from.Addr() != o.floatingIP {
+		t.Errorf("the machine saw the client %s", from)
+	}
+}
+
+func markAsHostNetwork(_, _ string, c syscall.RawConn) (err error) {
+	_ = c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, layout.MarkHostNetwork)
+	})
+	return err
 }

@@ -62,7 +62,12 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
-	hideOverlays(natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), t, networks, m.ours)
+	hideWorkloads(natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), t, networks, m.ours)
+	// A container in the host network can bind any local address, and could so pose as the machine behind a floating IP.
+	filterChain(c, t, "posing", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(
+		join(redirected(), accept),
+		join(marked(layout.MarkHostNetwork), addressInSet(m.ours, v.source, v.size), drop),
+	)
 	// The floating IPs are local addresses of the server, but the server's own services must not be
 	// reachable on them.
 	filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter).add(
@@ -74,10 +79,10 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 	return nil
 }
 
-// hideOverlays gives a workload's connection to a floating IP that same address as its source (hairpin NAT). Otherwise a machine
+// hideWorkloads gives a workload's connection to a floating IP that same address as its source (hairpin NAT). Otherwise a machine
 // would reply directly to a client in its own network, and would trust addresses that another project can choose. The gateway's
 // address would not do, because firewalls always admit it.
-func hideOverlays(back rules, t *nftables.Table, networks []layout.Network, floatingIPs *nftables.Set) {
+func hideWorkloads(back rules, t *nftables.Table, networks []layout.Network, floatingIPs *nftables.Set) {
 	originalDestination := &expr.Ct{Register: keyAddress, Key: expr.CtKeyDSTIP}
 	if t.Family == nftables.TableFamilyIPv6 {
 		originalDestination.Key = expr.CtKeyDSTIP6
@@ -87,16 +92,19 @@ func hideOverlays(back rules, t *nftables.Table, networks []layout.Network, floa
 	withPort := translate
 	withPort.RegProtoMin, withPort.RegProtoMax = unix.NFT_REG_3, unix.NFT_REG_4
 	unprivileged := loadPortRange(withPort.RegProtoMin, layout.FirstNATPortTCP) // NFS servers trust privileged ports.
+	workloads := []exprs{marked(layout.MarkHostNetwork)}
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
 			if n.LAN == "" {
-				match := join(source(p), toFloatingIP)
-				back.add(
-					join(match, protocol(tcp), unprivileged, exprs{originalDestination, &withPort}),
-					join(match, exprs{originalDestination, &translate}),
-				)
+				workloads = append(workloads, source(p))
 			}
 		}
+	}
+	for _, workload := range workloads {
+		back.add(
+			join(workload, toFloatingIP, protocol(tcp), unprivileged, exprs{originalDestination, &withPort}),
+			join(workload, toFloatingIP, exprs{originalDestination, &translate}),
+		)
 	}
 }
 
