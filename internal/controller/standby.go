@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/fieldlimit"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/schedule/placement"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
@@ -68,10 +69,12 @@ func (p *Planner) addStandby(m *catalogv1.Machine) bool {
 	switch {
 	case err != nil:
 		p.at(p.now.Truncate(time.Second).Add(time.Second))
-		if m.GetAssignment().GetUnprotected().GetReason() == err.Error() {
+		last := m.GetAssignment().GetUnprotected()
+		if last.GetReason() == fieldlimit.Truncate(err.Error()) {
 			return false
 		}
 		record.Unprotect(next, err.Error(), false, p.now)
+		next.Assignment.Unprotected.Failures = last.GetFailures() // A hostile standby can make itself ineligible for a moment.
 		p.putMachine(m, next, "has no standby: "+err.Error())
 	case !m.GetStatus().GetTrackable():
 		// The target of a migration is trackable. The attempt counts as a failure in case it is not.

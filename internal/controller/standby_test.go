@@ -93,6 +93,15 @@ func TestOnlyFailedStreamsDelayAStandby(t *testing.T) {
 	}
 }
 
+func TestPlacementErrorKeepsTheBackoff(t *testing.T) {
+	f, m := protectedFixture()
+	m.Assignment.Unprotected = &catalogv1.Unprotected{Failures: 1, ServerId: "c"}
+	f.Servers.Get("b").Capabilities, f.Servers.Get("c").Capabilities = nil, nil
+	if got := afterPlan(f, m).GetAssignment().GetUnprotected(); got.GetReason() == "" || got.GetFailures() != 1 {
+		t.Errorf("got %v", got)
+	}
+}
+
 // afterPlan returns the record that a plan writes, or else m.
 func afterPlan(f fixture, m *catalogv1.Machine) *catalogv1.Machine {
 	for _, a := range f.plan(time.Minute) {

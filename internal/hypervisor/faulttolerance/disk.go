@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/argon-cluster/argon/internal/hypervisor/faulttolerance/commit"
 	"github.com/argon-cluster/argon/internal/volume"
@@ -21,6 +22,8 @@ type disk struct {
 	session *Session
 	index   uint8
 
+	// running is true during runTrims.
+	running atomic.Bool
 	// trimming is held while a postponed trim executes, so that no later write overtakes it.
 	trimming sync.Mutex
 	mu       sync.Mutex
@@ -118,8 +121,12 @@ func (d *disk) eachTrim(change func(*trim)) {
 	}
 }
 
-// runTrims executes the committed trims.
+// runTrims executes the committed trims, unless the call for an earlier checkpoint is still doing so.
 func (d *disk) runTrims() {
+	if d.running.Swap(true) {
+		return
+	}
+	defer d.running.Store(false)
 	for d.session.Err() == nil && d.runTrim() {
 	}
 }

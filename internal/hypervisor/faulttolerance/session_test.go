@@ -190,6 +190,26 @@ func TestTrimFollowsItsCheckpoint(t *testing.T) {
 	})
 }
 
+// stalledDisk hands its requests to the test.
+type stalledDisk struct {
+	volume.Device
+	requests chan *volume.Request
+}
+
+func (d stalledDisk) Submit(r *volume.Request) { d.requests <- r }
+
+// Each checkpoint would otherwise leave a goroutine waiting.
+func TestOnlyOneGoroutineRunsTrims(t *testing.T) {
+	device := stalledDisk{requests: make(chan *volume.Request)}
+	d := &disk{Device: device, session: newPair(t).session, trims: []trim{{len: blockBytes, committed: true}}}
+	var first sync.WaitGroup
+	defer first.Wait()
+	first.Go(d.runTrims)
+	stalled := <-device.requests
+	d.runTrims()
+	stalled.Done(nil)
+}
+
 func TestSilentStandbyEndsTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
