@@ -190,24 +190,18 @@ func TestTrimFollowsItsCheckpoint(t *testing.T) {
 	})
 }
 
-// stalledDisk hands its requests to the test.
-type stalledDisk struct {
-	volume.Device
-	requests chan *volume.Request
-}
-
-func (d stalledDisk) Submit(r *volume.Request) { d.requests <- r }
-
 // Each checkpoint would otherwise leave a goroutine waiting.
 func TestOnlyOneGoroutineRunsTrims(t *testing.T) {
-	device := stalledDisk{requests: make(chan *volume.Request)}
-	d := &disk{Device: device, session: newPair(t).session, trims: []trim{{len: blockBytes, committed: true}}}
-	var first sync.WaitGroup
-	defer first.Wait()
-	first.Go(d.runTrims)
-	stalled := <-device.requests
-	d.runTrims()
-	stalled.Done(nil)
+	synctest.Test(t, func(t *testing.T) {
+		near, _ := net.Pipe()
+		device := &stalledDisk{release: make(chan struct{})}
+		defer close(device.release)
+		d := NewSession(t.Context(), Options{Conn: near, Disks: []volume.Device{device}}).disks[0]
+		d.trims = []trim{{len: blockBytes, committed: true}}
+		go d.runTrims() // This returns when the device is released.
+		synctest.Wait()
+		d.runTrims()
+	})
 }
 
 func TestSilentStandbyEndsTheStream(t *testing.T) {
