@@ -217,6 +217,11 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 		return err
 	}
 	spoken.add(dropTagged()...)
+	if len(free) > 0 {
+		if err := dropClaims(spoken, networks[0].Underlay); err != nil {
+			return err
+		}
+	}
 	spoken.add(
 		// On a bridged network a machine is an ordinary host, except that it is not allowed to send
 		// to the servers' VXLAN ports.

@@ -1,9 +1,14 @@
 package filter
 
 import (
+	"errors"
 	"net"
+	"net/netip"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/vishvananda/netlink"
 
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
@@ -48,5 +53,36 @@ func TestManagedLAN(t *testing.T) {
 	w.machine.Do(func() error { return networktest.End{Name: "eth0", Address: another + "/24"}.Up() })
 	if !blocked(t, w.machine, another, db+":80") {
 		t.Error("the machine used another address of the LAN")
+	}
+}
+
+func TestUnmanagedLANCannotClaimAServer(t *testing.T) {
+	w := newTestbed(t)
+	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
+	server4, server6, monitor4, monitor6 := "10.7.0.71", "fd07::71", "10.7.0.72", "fd07::72"
+	w.network.Underlay.Addresses = []netip.Addr{netip.MustParseAddr(server4), netip.MustParseAddr(server6)}
+	w.network.Underlay.Storage = []netip.Addr{netip.MustParseAddr(monitor4), netip.MustParseAddr(monitor6)}
+	w.apply()
+	w.db.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::3/64"}.Up() })
+	listen(t, w.db, ":80")
+	listen(t, w.machine, ":80")
+	for claimed, free := range map[string]bool{"10.7.0.77": true, "fd07::77": true, server4: false, server6: false, monitor4: false, monitor6: false} {
+		peer, length, check := "10.7.0.3", "/24", blocked
+		if strings.Contains(claimed, ":") {
+			peer, length = "fd07::3", "/64"
+		}
+		if free {
+			check = reaches
+		}
+		w.machine.Do(func() error {
+			known, err := netlink.NeighList(0, netlink.FAMILY_ALL)
+			for _, n := range known { // The machine must send requests too.
+				_ = netlink.NeighDel(&n)
+			}
+			return errors.Join(err, networktest.End{Name: "eth0", Address: claimed + length}.Up())
+		})
+		if !check(t, w.db, peer, net.JoinHostPort(claimed, "80")) || !check(t, w.machine, claimed, net.JoinHostPort(peer, "80")) {
+			t.Errorf("the machine's use of %s: want allowed = %t", claimed, free)
+		}
 	}
 }

@@ -4,9 +4,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -48,6 +50,20 @@ func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 		join(error4, about(ipv4, of4), drop), join(error4, moreFragments4(), drop),
 		join(error6, about(ipv6, of6), drop), join(error6, fragment6(), drop), // Only a fragment has the header to load.
 	}
+}
+
+// dropClaims adds rules against the ARP and NDP messages with which a workload would attract the traffic for a server or for an
+// external Ceph cluster. A host in that position can take over Ceph's clients (decision 0131).
+func dropClaims(r rules, u layout.Underlay) error {
+	of4, of6, err := addressSets(r.conn, r.table, "reserved", slices.Concat(u.Addresses, u.Storage))
+	ndp := join(etherType(ip6), protocol(icmp6))
+	r.add(
+		join(etherType(unix.ETH_P_ARP), arpSenderIP.inSet(of4), spoofed),
+		join(ndp, icmpType(neighbourAdvertisement), ndpTarget.inSet(of6), spoofed),
+		join(ndp, icmpType(neighbourSolicitation), source6.inSet(of6), spoofed),
+		join(ndp, icmpType(routerSolicitation), source6.inSet(of6), spoofed),
+	)
+	return err
 }
 
 // closeStoragePorts drops the TCP segments that this server would route from a workload to an external Ceph cluster.
