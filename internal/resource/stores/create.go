@@ -51,7 +51,8 @@ func planCreation(ctx context.Context, w standard.Write, s *catalogv1.Store, spe
 	}
 	s.Ceph.KeySecret = cmp.Or(s.GetCeph().GetKeySecret(), "store-"+strings.ToLower(id))
 	w.Txn.Serialize(w.State.Revision)
-	w.Report.Warnings = append(storeWarnings(s), clientWarnings(w.State)...)
+	const trust = "any host that can intercept the traffic to Ceph's monitors can become root on the servers: keep that network private"
+	w.Report.Warnings = slices.Concat(storeWarnings(s), clientWarnings(w.State), []string{trust})
 	w.AfterCommit(func(ctx context.Context) error {
 		w.Env.RecordEvent(ctx, argonv1.Severity_SEVERITY_INFO, catalog.KindStore, id, name, "store-created", "created")
 		return nil

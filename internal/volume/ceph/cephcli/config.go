@@ -20,7 +20,7 @@ import (
 )
 
 // CommonOptions holds the ceph.conf options of all clients and daemons.
-const CommonOptions = `# By default, a client also accepts a monitor that has no key, and then obeys it.
+const CommonOptions = `# By default, a client also accepts a monitor that has no key, and then obeys it. This stops only simple impostors.
 auth_client_required = cephx
 ms_mon_client_mode = secure
 

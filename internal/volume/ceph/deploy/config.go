@@ -108,7 +108,9 @@ mon_warn_on_pool_no_redundancy = false
 mon_data_avail_warn = 5
 mon_data_avail_crit = 1
 
-# All traffic with OSDs, managers and metadata servers is encrypted. The legacy protocol cannot be.
+# All traffic is encrypted. The legacy protocol cannot be.
+ms_mon_cluster_mode = secure
+ms_mon_service_mode = secure
 ms_cluster_mode = secure
 ms_service_mode = secure
 ms_client_mode = secure
