@@ -81,7 +81,7 @@ func TestUnmanagedLANCannotClaimAServer(t *testing.T) {
 			}
 			return errors.Join(err, networktest.End{Name: "eth0", Address: claimed + length}.Up())
 		})
-		if !check(t, w.db, peer, net.JoinHostPort(claimed, "80")) || !check(t, w.machine, claimed, net.JoinHostPort(peer, "80")) {
+		if !check(t, w.machine, claimed, net.JoinHostPort(peer, "80")) || !check(t, w.db, peer, net.JoinHostPort(claimed, "80")) {
 			t.Errorf("the machine's use of %s: want allowed = %t", claimed, free)
 		}
 	}
