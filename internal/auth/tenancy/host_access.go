@@ -76,10 +76,10 @@ func NeedsOf(st *catalog.State, r catalog.Record) (needs []Need) {
 	if !canVirtualize(st, spec) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_EMULATION, "emulation"})
 	}
-	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen.
+	// Placement keeps a restricted machine off Xen, unless the machine asks for Xen. Any other may get there, even if Xen comes later.
 	boot := spec.GetDirectBoot()
-	if boot != nil && (hardware.WantsXen(spec.GetModel()) ||
-		!m.GetRestricted() && anyServer(st, hardware.PlatformOf(spec).UsesXen)) {
+	suitsXen := hardware.PlatformOf(spec).XenMode != argonv1.XenMode_XEN_MODE_UNSPECIFIED
+	if boot != nil && (hardware.WantsXen(spec.GetModel()) || !m.GetRestricted() && suitsXen) {
 		needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "kernel " + boot.GetKernel() + " on Xen"})
 		if boot.GetInitrd() != "" {
 			needs = append(needs, Need{argonv1.HostAccess_HOST_ACCESS_XEN_KERNELS, "initrd " + boot.GetInitrd() + " on Xen"})

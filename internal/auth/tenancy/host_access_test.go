@@ -9,10 +9,10 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 )
 
-// An editor may keep a need that an admin has admitted, so the need must name each file that xl parses.
+// An editor may keep a need that an admin has admitted, so the need must name each file that xl parses. A Xen server may join later.
 func TestXenNeedsNameTheKernelAndTheInitrd(t *testing.T) {
 	needs := NeedsOf(catalog.NewState(), &catalogv1.Machine{Spec: &argonv1.MachineSpec{
-		Model:      &argonv1.Model{Hypervisor: argonv1.Hypervisor_HYPERVISOR_XEN},
+		Networks:   []*argonv1.NetworkInterface{{NetworkId: "n"}},
 		DirectBoot: &argonv1.DirectBoot{Kernel: "k", Initrd: "i"},
 	}})
 	for _, what := range []string{"kernel k on Xen", "initrd i on Xen"} {

@@ -5,7 +5,7 @@ set -- @QEMU@ "$@"
 # not unlink its QMP socket, because the real QEMU may already have created another at the same path.
 [ "$2" != -S ] || exec unshare --mount sh -c 'mount -t tmpfs none /run/xen && exec "$@"' - "$@"
 # libxl limits files to 256 KiB, which kills QEMU 10 because its screen is a memfd. Allow 256 MiB.
-ulimit -f 524288
+ulimit -f 262144
 # QEMU cannot reopen a disk for writing after a migration, because it has dropped its privileges.
 for arg; do
 	case $arg in file=/dev/nbd*media=disk*) arg=$arg,auto-read-only=off ;; esac
