@@ -496,7 +496,8 @@ func TestHostNetworkCannotPoseAsAClient(t *testing.T) {
 		{"10.91.0.50:702", "10.91.0.254:7", false},
 		{"10.91.0.1:703", "10.91.0.50:7", true},
 	} {
-		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.from)), Timeout: time.Second, Control: markAsHostNetwork}
+		from := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.from))
+		d := net.Dialer{LocalAddr: from, Timeout: time.Second, Control: markAsHostNetwork}
 		if c.connects {
 			d.Timeout = 30 * time.Second
 		}

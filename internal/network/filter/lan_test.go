@@ -66,7 +66,9 @@ func TestUnmanagedLANCannotClaimAServer(t *testing.T) {
 	w.db.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::3/64"}.Up() })
 	listen(t, w.db, ":80")
 	listen(t, w.machine, ":80")
-	for claimed, free := range map[string]bool{"10.7.0.77": true, "fd07::77": true, server4: false, server6: false, monitor4: false, monitor6: false} {
+	for claimed, free := range map[string]bool{
+		"10.7.0.77": true, "fd07::77": true, server4: false, server6: false, monitor4: false, monitor6: false,
+	} {
 		peer, length, check := "10.7.0.3", "/24", blocked
 		if strings.Contains(claimed, ":") {
 			peer, length = "fd07::3", "/64"

@@ -10,7 +10,8 @@ import (
 
 func TestAdmitDropsIPv6Fragments(t *testing.T) {
 	server, client := networktest.NewHost(t), networktest.NewHost(t)
-	networktest.Connect(server, networktest.End{Name: "eth0", Address: "fd00::1/64"}, client, networktest.End{Name: "eth0", Address: "fd00::2/64"})
+	networktest.Connect(server, networktest.End{Name: "eth0", Address: "fd00::1/64"},
+		client, networktest.End{Name: "eth0", Address: "fd00::2/64"})
 	var receiver net.PacketConn
 	var sender net.Conn
 	server.Do(func() error { return Admit(nil) })
