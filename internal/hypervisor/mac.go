@@ -5,6 +5,9 @@ import (
 	"net"
 )
 
+// MACPrefix starts the MAC addresses that Argon assigns. It is QEMU's prefix.
+const MACPrefix = "52:54:00:"
+
 // ParseMAC parses a MAC address and returns it in the form 52:54:00:12:34:56. It rejects multicast
 // addresses and addresses that are not 6 bytes long.
 func ParseMAC(text string) (string, error) {

@@ -21,3 +21,17 @@ func TestXenNeedsNameTheKernelAndTheInitrd(t *testing.T) {
 		}
 	}
 }
+
+func TestChosenMACInABridgedNetworkNeedsSpoofing(t *testing.T) {
+	st := catalog.NewState()
+	st.Networks.Put("lan", &catalogv1.Network{Spec: &argonv1.NetworkSpec{Kind: &argonv1.NetworkSpec_Bridged{Bridged: &argonv1.Bridged{}}}})
+	for _, c := range []struct {
+		network, mac string
+		needs        int
+	}{{"lan", "", 0}, {"lan", "52:54:00:00:00:01", 0}, {"lan", "3c:ec:ef:00:00:01", 1}, {"overlay", "3c:ec:ef:00:00:01", 0}} {
+		spec := &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: c.network, Mac: c.mac}}}
+		if got := spoofingNeeds(st, spec); len(got) != c.needs {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}

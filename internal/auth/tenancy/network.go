@@ -11,6 +11,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // Network looks up a network that the selected project owns, or that a cluster admin has shared with it. It returns
@@ -56,6 +57,10 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 			if bridged || !p.IsSingleIP() || !inside {
 				need("allowed IP %s", p)
 			}
+		}
+		// The MAC address of a server or a router would attract its traffic. Restores and exports keep those that Argon assigns.
+		if mac := nic.GetMac(); bridged && mac != "" && !strings.HasPrefix(mac, hypervisor.MACPrefix) {
+			need("MAC address %s", mac)
 		}
 		if bridged && len(nic.GetAllowedMacs()) > 0 {
 			need("allowed MAC address %s", strings.Join(nic.GetAllowedMacs(), ", "))

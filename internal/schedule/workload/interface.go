@@ -13,6 +13,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 )
 
 // This file assigns default MAC and IP addresses to network interfaces.
@@ -65,8 +66,7 @@ func Interfaces(machineID string, wanted, has []*argonv1.NetworkInterface, busy 
 // derivedMAC returns the deterministic MAC address for a machine's interface.
 func derivedMAC(machineID string, place int) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", machineID, place))
-	// 52:54:00 is QEMU's prefix.
-	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
+	return hypervisor.MACPrefix + fmt.Sprintf("%02x:%02x:%02x", sum[0], sum[1], sum[2])
 }
 
 // FreeAddress returns a free IP address for a machine in a network's subnet. Repeated calls return
