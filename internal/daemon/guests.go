@@ -27,6 +27,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu"
 	"github.com/argon-cluster/argon/internal/hypervisor/xen"
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -190,7 +191,8 @@ func (o *Options) clusterPorts(withCeph bool, cephHosts []netip.Addr) loopback.P
 			identity.DefaultAPIPort, identity.DefaultDataPort, identity.DefaultPeerPort, identity.DefaultEtcdPort,
 			etcd.AppPeerPort, etcd.AppPort, layout.RelayPort,
 		},
-		UDP: []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
+		UDP:        []uint16{layout.Port, layout.WireGuardPort, layout.InnerPort},
+		TrustsRoot: share.Port, // An app in the host network could otherwise use any address of the server that a share allows.
 	}
 	if withCeph {
 		ports.Storage, ports.StorageHosts, ports.StorageGroup = driver.DaemonPorts(), cephHosts, cephmount.ClientGroup

@@ -18,9 +18,6 @@ import (
 // Port is the TCP port on which every share is served.
 const Port = 2049
 
-// FirstUnprivilegedPort is the lowest port that a Linux process can bind without being root. NFS servers trust the ports below it.
-const FirstUnprivilegedPort = 1024
-
 // These are paths in the file server's container.
 const (
 	// BinaryPath is where the Argon executable is mounted.

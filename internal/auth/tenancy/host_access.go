@@ -15,10 +15,10 @@ import (
 	"github.com/argon-cluster/argon/api/schema"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/runopts"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
-	"github.com/argon-cluster/argon/internal/share"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 )
 
@@ -135,7 +135,7 @@ var restrictedFields = sync.OnceValue(func() []schema.Field {
 func portNeeds(w record.Workload, p *argonv1.PublishedPort) (needs []Need) {
 	const feature = argonv1.HostAccess_HOST_ACCESS_LOW_PORTS
 	port := "port " + record.FormatPort(p.GetClusterPort(), p.GetUdp())
-	if p.GetClusterPort() < share.FirstUnprivilegedPort {
+	if p.GetClusterPort() < capability.FirstUnprivilegedPort {
 		needs = append(needs, Need{feature, port})
 	}
 	if a := record.PortAddress(p); a.IsLoopback() {

@@ -12,6 +12,9 @@ import (
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
 
+// FirstUnprivilegedPort is the lowest port that a process can bind without CAP_NET_BIND_SERVICE.
+const FirstUnprivilegedPort = 1024
+
 // MinDelay and maxDelay are the first and the longest delay, before jitter, until a failed probe is repeated.
 const MinDelay, maxDelay = 10 * time.Second, 5 * time.Minute
 

@@ -458,6 +458,7 @@ func testHidesWorkloads(t *testing.T, o *floatingIPEnv, near, far string) {
 	}
 	check(neighbour, 700)
 	check(stranger, 700)
+	check(&guest{s.Host, layout.Member{Machine: "the server"}}, 700)
 	s.Do(func() error { // br_netfilter, if it is loaded, takes another path, on which a machine cannot reach itself.
 		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-iptables", []byte("0"), 0)
 		_ = os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-ip6tables", []byte("0"), 0)
@@ -474,25 +475,20 @@ func testHidesWorkloads(t *testing.T, o *floatingIPEnv, near, far string) {
 	}
 }
 
-func TestHostNetworkCannotPoseAsAClient(t *testing.T) {
+func TestHostNetworkCannotPoseAsAFloatingIP(t *testing.T) {
 	o := newFloatingIPEnv(t)
 	o.startOn(0)
-	var own net.Listener
+	var own, outside net.Listener
 	o.machine.Do(func() (err error) { own, err = net.Listen("tcp", ":7"); return err })
 	defer own.Close()
-	for _, port := range []string{":7", ":2049"} {
-		var ln net.Listener
-		o.client.Do(func() (err error) { ln, err = net.Listen("tcp", port); return err })
-		defer ln.Close()
-	}
+	o.client.Do(func() (err error) { outside, err = net.Listen("tcp", ":7"); return err })
+	defer outside.Close()
 	posed := o.client.Capture("lan0", slices.Concat(o.floatingIP.AsSlice(), o.clientIP.AsSlice()))
 	for _, c := range []struct {
 		from, to string
 		connects bool
 	}{
 		{"10.91.0.1:700", "10.91.0.254:7", true},
-		{"10.91.0.1:7000", "10.91.0.254:2049", true},
-		{"10.91.0.1:701", "10.91.0.254:2049", false},
 		{"10.91.0.50:702", "10.91.0.254:7", false},
 		{"10.91.0.1:703", "10.91.0.50:7", true},
 	} {

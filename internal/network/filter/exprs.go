@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
-	"github.com/argon-cluster/argon/internal/share"
 )
 
 // exprs is a sequence of nftables expressions. This file builds them as nft(8) would. A rule is a
@@ -117,11 +116,6 @@ var destinationPort = packetField{transportHeader, 2, 2}
 
 func sourcePort(p uint16) exprs {
 	return exprs{packetField{transportHeader, 0, 2}.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
-}
-
-func privilegedSourcePort() exprs {
-	below := &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: binary.BigEndian.AppendUint16(nil, share.FirstUnprivilegedPort)}
-	return exprs{packetField{transportHeader, 0, 2}.load(1), below}
 }
 
 func port(p uint16) exprs {

@@ -25,7 +25,6 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/network/layout"
-	"github.com/argon-cluster/argon/internal/share"
 )
 
 // tableName is the name shared by this package's bridge, IPv4, IPv6, inet and ARP nftables tables.
@@ -354,8 +353,6 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	const chain = "from_host_sockets"
 	guest := addChain(c, t, chain)
-	// An NFS server trusts a privileged port, and a container in the host network can choose among the server's addresses.
-	guest.add(join(protocol(tcp), port(share.Port), privilegedSourcePort(), drop))
 	guest.add(join(redirected(), accept), join(to(bridges), drop))
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {

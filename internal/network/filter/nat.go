@@ -62,7 +62,7 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 			join(receiver, v.transport(2), mapLookup(m.inPort, keyAddress, keyAddress), redirect),
 		)
 	}
-	hideWorkloads(natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), t, networks, m.ours)
+	hideWorkloads(natChain(c, t, "back_inside", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource), v, networks, m.ours)
 	// A container in the host network can bind any local address, and could so pose as the machine behind a floating IP.
 	filterChain(c, t, "posing", nftables.ChainHookOutput, nftables.ChainPriorityFilter).add(
 		join(redirected(), accept),
@@ -82,19 +82,20 @@ func addNATChains(c *nftables.Conn, t *nftables.Table, v ipVersion, networks []l
 // hideWorkloads gives a workload's connection to a floating IP that same address as its source (hairpin NAT). Otherwise a machine
 // would reply directly to a client in its own network, and would trust addresses that another project can choose. The gateway's
 // address would not do, because firewalls always admit it.
-func hideWorkloads(back rules, t *nftables.Table, networks []layout.Network, floatingIPs *nftables.Set) {
+func hideWorkloads(back rules, v ipVersion, networks []layout.Network, floatingIPs *nftables.Set) {
 	originalDestination := &expr.Ct{Register: keyAddress, Key: expr.CtKeyDSTIP}
-	if t.Family == nftables.TableFamilyIPv6 {
+	if v == ipv6 {
 		originalDestination.Key = expr.CtKeyDSTIP6
 	}
 	toFloatingIP := exprs{originalDestination, &expr.Lookup{SourceRegister: keyAddress, SetName: floatingIPs.Name, SetID: floatingIPs.ID}}
-	translate := expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(t.Family), RegAddrMin: keyAddress}
+	translate := expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(back.table.Family), RegAddrMin: keyAddress}
 	withPort := translate
 	withPort.RegProtoMin, withPort.RegProtoMax = unix.NFT_REG_3, unix.NFT_REG_4
 	unprivileged := loadPortRange(withPort.RegProtoMin, layout.FirstNATPortTCP) // NFS servers trust privileged ports.
-	workloads := []exprs{marked(layout.MarkHostNetwork)}
+	// The server itself connects from the floating IP, and would keep a privileged port.
+	workloads := []exprs{marked(layout.MarkHostNetwork), addressInSet(floatingIPs, v.source, v.size)}
 	for _, n := range networks {
-		for _, p := range subnets(n, t) {
+		for _, p := range subnets(n, back.table) {
 			if n.LAN == "" {
 				workloads = append(workloads, source(p))
 			}

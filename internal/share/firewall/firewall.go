@@ -18,6 +18,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/share"
 )
 
@@ -28,7 +29,7 @@ func Admit(clients []share.Client) error {
 	rules := [][]expr.Any{
 		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)), accept()},
 		dropIPv6Fragments(),
-		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(share.FirstUnprivilegedPort)}, reset()),
+		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(capability.FirstUnprivilegedPort)}, reset()),
 	}
 	for _, c := range clients {
 		if c.Denied {
@@ -45,7 +46,7 @@ func Admit(clients []share.Client) error {
 // ID. netns is a file descriptor of the container's network namespace.
 func RestrictToRoot(netns int) error {
 	rule := append(toNFS(),
-		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(share.FirstUnprivilegedPort)},
+		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(capability.FirstUnprivilegedPort)},
 		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
 		reset())
 	return replace("argon_share", filterChain(nftables.ChainHookOutput), [][]expr.Any{rule}, nftables.WithNetNSFd(netns))

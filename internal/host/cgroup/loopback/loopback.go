@@ -18,6 +18,7 @@ import (
 	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
+	"github.com/argon-cluster/argon/internal/host/capability"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 )
 
@@ -28,6 +29,8 @@ const DNSPort = 53
 // Ports lists the ports that guests may not reach, on loopback or elsewhere.
 type Ports struct {
 	TCP, UDP []uint16
+	// TrustsRoot is a port, such as NFS's, that Exempt closes to sockets with a privileged source port. Zero means none.
+	TrustsRoot uint16
 	// Storage lists more TCP ports. They stay open to threads whose real group ID is StorageGroup. If StorageHosts
 	// is not empty, they also stay open on all other addresses.
 	Storage      []uint16
@@ -83,6 +86,7 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	unbindable := ports
 	unbindable.TCP, unbindable.UDP = slices.Concat(ports.TCP, reserved.TCP), slices.Concat(ports.UDP, reserved.UDP)
 	bind := filter(unbindable, allowPrivileged)
+	connect := append(refusePrivilegedSource(ports.TrustsRoot), filter(ports, allow)...)
 	setMark := asm.Instructions{
 		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
 	}
@@ -90,7 +94,18 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
 		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4), bind...)),
 		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), bind...)),
-		attachFilters(group, filter(ports, allow), filter(ports, allow)))
+		attachFilters(group, connect, connect))
+}
+
+// refusePrivilegedSource returns a program fragment that rejects a destination port if the socket is bound to a privileged port.
+func refusePrivilegedSource(port uint16) asm.Instructions {
+	return asm.Instructions{
+		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Half),
+		asm.JNE.Imm(asm.R2, int32(port), "other"),
+		asm.LoadMem(asm.R2, asm.R1, offsetSocket, asm.DWord), asm.LoadMem(asm.R2, asm.R2, offsetSourcePort, asm.Word),
+		asm.JEq.Imm(asm.R2, 0, "other"), asm.JLT.Imm(asm.R2, capability.FirstUnprivilegedPort, "refuse"),
+		asm.Mov.Imm(asm.R2, 0).WithSymbol("other"),
+	}
 }
 
 // refuseWildcardDNS returns a program fragment that rejects the DNS port if the address has zeros in the words at
@@ -180,10 +195,12 @@ const (
 	offsetPort = 24
 	// The protocol field is in host byte order.
 	offsetProtocol = 36
+	// The socket field points to a struct bpf_sock.
+	offsetSocket = 64
 )
 
-// offsetMark is the offset of a field in struct bpf_sock.
-const offsetMark = 16
+// These are offsets of fields in struct bpf_sock. The values are in host byte order.
+const offsetMark, offsetSourcePort = 16, 44
 
 // Program verdicts. The kernel passes the address in R1 and reads the verdict from R0.
 const refuse, allow = 0, 1

@@ -115,6 +115,26 @@ func TestBlock(t *testing.T) {
 	}
 }
 
+func TestExemptRefusesPrivilegedSources(t *testing.T) {
+	tree := open(t)
+	if os.Geteuid() != 0 {
+		t.Skip("requires root to load eBPF programs")
+	}
+	g, err := tree.Create("a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer g.Destroy()
+	if err := Exempt(tree.Dirs().V2, Ports{TrustsRoot: 8000}, Ports{}, 1); err != nil {
+		t.Fatal(err)
+	}
+	want := []string{"privileged 192.0.2.1:8000", "privileged [2001:db8::1]:8000"}
+	dials := append([]string{"tcp 192.0.2.1:8000", "privileged 192.0.2.1:3300"}, want...)
+	if got := refused(t, g, unix.CLONE_NEWNET, dials); !slices.Equal(got, want) {
+		t.Errorf("refused: %q", got)
+	}
+}
+
 // Block returns an error if it cannot install the filter.
 func TestBlockFailsWithoutCgroupV2(t *testing.T) {
 	for _, d := range []cgroup.Dirs{{}, {V1: map[string]string{"memory": t.TempDir()}}, {V2: t.TempDir()}} {
@@ -176,7 +196,11 @@ func TestDials(t *testing.T) {
 		}
 	}
 	for _, port := range []int{8000, 3300, 7440, 7441, 7444, 53} {
-		ln, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
+		address := fmt.Sprintf(":%d", port)
+		if !strings.Contains(dials, address) {
+			continue
+		}
+		ln, err := net.Listen("tcp", address)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -212,7 +236,7 @@ func try(kind, address string) error {
 		family, to = unix.AF_INET, &unix.SockaddrInet4{Port: number, Addr: [4]byte(ip.To4())}
 	}
 	how := unix.SOCK_DGRAM
-	if kind == "tcp" {
+	if kind == "tcp" || kind == "privileged" {
 		how = unix.SOCK_STREAM
 	}
 	fd, err := unix.Socket(family, how|unix.SOCK_CLOEXEC, 0)
@@ -220,6 +244,12 @@ func try(kind, address string) error {
 		return err
 	}
 	defer unix.Close(fd)
+	if kind == "privileged" {
+		from := map[int]unix.Sockaddr{unix.AF_INET: &unix.SockaddrInet4{Port: 700}, unix.AF_INET6: &unix.SockaddrInet6{Port: 700}}
+		if err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Bind(fd, from[family])); err != nil {
+			return err
+		}
+	}
 	if kind == "sendto" {
 		return unix.Sendto(fd, []byte("x"), 0, to)
 	}
