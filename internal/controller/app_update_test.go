@@ -168,6 +168,21 @@ func TestRollbackRespectsQuota(t *testing.T) {
 	}
 }
 
+// The app's project may have no grant for that address in the new template's network.
+func TestInstanceDropsTheMACOfAnEarlierTemplate(t *testing.T) {
+	app, st := webApp(), catalog.NewState()
+	st.Networks.Put("default", overlay("default"))
+	app.Spec.Template.Networks = []*argonv1.NetworkInterface{{NetworkId: "default"}}
+	for mac, kept := range map[string]bool{"52:54:00:00:00:01": true, "3c:ec:ef:00:00:01": false} {
+		m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "i"}, InstanceOf: &argonv1.InstanceOf{}}
+		m.Spec = &argonv1.MachineSpec{Networks: []*argonv1.NetworkInterface{{NetworkId: "other", Mac: mac}}}
+		err := appplan.ApplySpec(st, app, m)
+		if got := m.GetSpec().GetNetworks()[0].GetMac(); err != nil || (got == mac) != kept {
+			t.Errorf("%s became %s: %v", mac, got, err)
+		}
+	}
+}
+
 func TestInstanceDoesNotTakeAnotherWorkloadsPort(t *testing.T) {
 	app := webApp()
 	app.Spec.Template.Ports = []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}}

@@ -23,6 +23,7 @@ import (
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/catalog/record"
+	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
 	"github.com/argon-cluster/argon/internal/volume/driver"
@@ -281,7 +282,11 @@ func ApplySpec(st *catalog.State, app *catalogv1.App, m *catalogv1.Machine) erro
 			n.Addresses = had[i].GetAddresses()
 		}
 	}
-	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), had)
+	// Admission checks only the template, so a MAC address that an earlier template chose must not outlast it.
+	assigned := slices.DeleteFunc(slices.Clone(had), func(h *argonv1.NetworkInterface) bool {
+		return !strings.HasPrefix(h.GetMac(), hypervisor.MACPrefix)
+	})
+	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), assigned)
 	for _, n := range m.GetSpec().GetNetworks() {
 		if err := assignAddresses(st, m, n); err != nil {
 			return err
