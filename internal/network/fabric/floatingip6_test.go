@@ -6,11 +6,13 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/mdlayher/ndp"
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -80,6 +82,29 @@ func TestFloatingIPPortsIPv6(t *testing.T) {
 
 func TestFloatingIPHidesWorkloadsIPv6(t *testing.T) {
 	testHidesWorkloads(t, newFloatingIPEnv6(t), "fd07::3", "fd08::3")
+}
+
+func TestHostNetworkCannotForgeItsSource(t *testing.T) {
+	o := newFloatingIPEnv6(t)
+	o.startOn(0)
+	for source, want := range map[string]error{"2001:db8:91::1": nil, "fd07::2": unix.EPERM} {
+		d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP(source)}, Control: func(network, address string, c syscall.RawConn) error {
+			_ = c.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_IPV6, unix.IPV6_FREEBIND, 1) }) // Otherwise bind fails.
+			return markAsHostNetwork(network, address, c)
+		}}
+		err := o.servers[0].Try(func() error {
+			conn, err := d.Dial("udp", "[2001:db8:91::1]:9")
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			_, err = conn.Write([]byte("x"))
+			return err
+		})
+		if !errors.Is(err, want) {
+			t.Errorf("send from %s: got %v, want %v", source, err, want)
+		}
+	}
 }
 
 func TestLeaseExpiryIPv6(t *testing.T) { testLeaseExpiry(t, newFloatingIPEnv6(t)) }

@@ -122,6 +122,12 @@ func port(p uint16) exprs {
 	return exprs{destinationPort.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
 }
 
+// localSource matches a packet whose source is an address of this host.
+func localSource() exprs {
+	lookup := &expr.Fib{Register: 1, ResultADDRTYPE: true, FlagSADDR: true}
+	return exprs{lookup, equals(binary.NativeEndian.AppendUint32(nil, unix.RTN_LOCAL))}
+}
+
 // source matches a source address in a subnet.
 func source(p netip.Prefix) exprs {
 	if p.Addr().Is4() {

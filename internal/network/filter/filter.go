@@ -353,6 +353,8 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	const chain = "from_host_sockets"
 	guest := addChain(c, t, chain)
+	// IPV6_FREEBIND needs no privilege. NAT would track a packet from a workload's address, and route the "replies" to that workload.
+	guest.add(join(not(localSource()), drop))
 	guest.add(join(redirected(), accept), join(to(bridges), drop))
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
