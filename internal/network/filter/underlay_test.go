@@ -44,6 +44,7 @@ func TestClusterPortsAreClosed(t *testing.T) {
 	t.Run("bridged", func(t *testing.T) {
 		w := newTestbed(t) // db acts as a server on the same LAN
 		w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
+		w.network.Members[1].Exceptions = &layout.Exceptions{AnyAddress: true} // A workload may not have a server's address.
 		addAddress(w.db, stranger+"/24")
 		addAddress(w.db, server6+"/64")
 		addAddress(w.machine, "fd07::2/64")
