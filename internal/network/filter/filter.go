@@ -316,8 +316,9 @@ func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
 func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
 	const informational6 = 0x80 // This bit of the type is clear in errors (RFC 4443, section 2.1).
 	host := filterChain(c, t, "host", nftables.ChainHookInput, nftables.ChainPriorityFilter)
+	host.add(dropInvalidOpen(), join(from("lo\x00"), accept))
+	host.add(dropForgedOverlaySources(t, networks)...)
 	host.add(
-		dropInvalidOpen(),
 		join(not(from(bridges)), accept),
 		// An ICMP error can quote any of this host's flows, and so abort it or lower its path MTU.
 		join(protocol(icmp), not(icmpType(echoRequest)), not(icmpType(echoReply)), drop),
@@ -348,6 +349,23 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 	closeOverlays(c, t, networks)
 }
 
+// dropForgedOverlaySources returns rules against packets that claim an overlay's address, but come from elsewhere. This server
+// would send its answer into the overlay, for example from another project's published UDP port. The workloads of a routed network
+// do send such packets, so there the rules protect only the gateway's address.
+func dropForgedOverlaySources(t *nftables.Table, networks []layout.Network) (list []exprs) {
+	for _, n := range networks {
+		for _, p := range subnets(n, t) {
+			if !n.NAT && !n.Isolated {
+				p = netip.PrefixFrom(ipam.Gateway(p), p.Addr().BitLen())
+			}
+			if n.LAN == "" {
+				list = append(list, join(source(p), not(from(n.Bridge()+"\x00")), drop))
+			}
+		}
+	}
+	return list
+}
+
 // closeOverlays keeps the guests that use this host's sockets out of the overlays, and away from their gateways. These are
 // machines with a user-mode NIC, and containers in the host network. Like external hosts, they need a floating IP.
 func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
@@ -356,6 +374,7 @@ func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Networ
 	// IPV6_FREEBIND needs no privilege. NAT would track a packet from a workload's address, and route the "replies" to that workload.
 	guest.add(join(not(localSource()), drop))
 	guest.add(join(redirected(), accept), join(to(bridges), drop))
+	guest.add(join(to(taps), drop), join(to(vxlans), drop)) // SO_BINDTODEVICE can select a port instead of its bridge.
 	for _, n := range networks {
 		for _, p := range subnets(n, t) {
 			if n.LAN == "" {
@@ -391,6 +410,7 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 			forward.add(join(from(n.Bridge()+"\x00"), drop), join(to(n.Bridge()+"\x00"), drop))
 		}
 	}
+	forward.add(dropForgedOverlaySources(t, networks)...)
 	for _, dhcp := range matchDHCP() { // Firewall rules do not apply to DHCP, so it must not be routed.
 		forward.add(join(from(bridges), dhcp, drop), join(to(bridges), dhcp, drop))
 	}

@@ -138,9 +138,13 @@ func dial(t *testing.T, h *networktest.Host, source, to string, within time.Dura
 // receive listens on the tunnel port. The returned function reports whether a packet arrives in
 // time.
 func receive(t *testing.T, h *networktest.Host, at string) func(within time.Duration) bool {
+	return receiveAt(t, h, net.JoinHostPort(at, strconv.Itoa(layout.Port)))
+}
+
+func receiveAt(t *testing.T, h *networktest.Host, endpoint string) func(within time.Duration) bool {
 	var conn net.PacketConn
 	h.Do(func() (err error) {
-		conn, err = net.ListenPacket("udp", net.JoinHostPort(at, strconv.Itoa(layout.Port)))
+		conn, err = net.ListenPacket("udp", endpoint)
 		return err
 	})
 	t.Cleanup(func() { _ = conn.Close() })
@@ -153,14 +157,16 @@ func receive(t *testing.T, h *networktest.Host, at string) func(within time.Dura
 
 // send sends a packet to the tunnel port.
 func send(h *networktest.Host, to string) {
-	h.Do(func() error {
-		conn, err := net.Dial("udp", net.JoinHostPort(to, strconv.Itoa(layout.Port)))
-		if err != nil {
-			return err
-		}
-		_, err = conn.Write([]byte("x"))
-		return errors.Join(err, conn.Close())
-	})
+	h.Do(func() error { return sendWith(&net.Dialer{}, net.JoinHostPort(to, strconv.Itoa(layout.Port))) })
+}
+
+func sendWith(d *net.Dialer, endpoint string) error {
+	conn, err := d.Dial("udp", endpoint)
+	if err != nil {
+		return err
+	}
+	_, err = conn.Write([]byte("x"))
+	return errors.Join(err, conn.Close())
 }
 
 func TestLinkLocalFramesDoNotReachTheHost(t *testing.T) {

@@ -1,8 +1,15 @@
 package filter
 
 import (
+	"errors"
+	"net"
 	"net/netip"
+	"os"
+	"syscall"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
@@ -96,5 +103,41 @@ func TestExternalCephIsClosed(t *testing.T) {
 	}
 	if !blocked(t, w.machine, "", monitor) {
 		t.Error("connected to a monitor")
+	}
+}
+
+func TestExternalHostCannotClaimAnOverlayAddress(t *testing.T) {
+	w := newTestbed(t)
+	w.apply()
+	w.server.Do(func() error {
+		return errors.Join(os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("0"), 0),
+			os.WriteFile("/proc/sys/net/ipv4/conf/eth0/rp_filter", []byte("0"), 0))
+	})
+	w.outside.Do(networktest.End{Name: "lo", Address: webAddress + "/32"}.Up)
+	heard := receiveAt(t, w.server, "192.0.2.1:9")
+	for source, wait := range map[string]time.Duration{externalAddress: timeout, webAddress: blockedTimeout} {
+		w.outside.Do(func() error {
+			return sendWith(&net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP(source)}}, "192.0.2.1:9")
+		})
+		if got := heard(wait); got != (source == externalAddress) {
+			t.Errorf("a packet from %s: arrived = %t", source, got)
+		}
+	}
+}
+
+func TestHostNetworkCannotSendToATap(t *testing.T) {
+	w := newTestbed(t)
+	w.apply()
+	for mark, want := range map[int]error{0: nil, layout.MarkHostNetwork: unix.EPERM} {
+		d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) (err error) {
+			_ = c.Control(func(fd uintptr) {
+				err = errors.Join(unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, mark),
+					unix.BindToDevice(int(fd), w.network.Members[0].Tap))
+			})
+			return err
+		}}
+		if err := w.server.Try(func() error { return sendWith(d, "255.255.255.255:9") }); !errors.Is(err, want) {
+			t.Errorf("send with the mark %#x: got %v, want %v", mark, err, want)
+		}
 	}
 }
