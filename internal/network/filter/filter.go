@@ -10,20 +10,18 @@
 package filter
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
-	"github.com/argon-cluster/argon/internal/host/proc/confine"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -74,6 +72,7 @@ func Apply(networks []layout.Network) error {
 		if err != nil {
 			return fmt.Errorf("filter: build nftables rules: %w", err)
 		}
+		closeOverlays(c, table[nftables.TableFamilyINet], networks)
 		dropForgedFrames(c, table[nftables.TableFamilyBridge], networks)
 		dropUnbridged(c, table[nftables.TableFamilyINet])
 		dropUnbridged(c, table[nftables.TableFamilyARP])
@@ -301,14 +300,18 @@ func restrictTunnels(c *nftables.Conn, t *nftables.Table, servers []netip.Addr, 
 	return nil
 }
 
-// subnets returns the network's subnets of the table's address family.
-func subnets(n layout.Network, t *nftables.Table) (list []netip.Prefix) {
-	for _, p := range n.Subnets {
-		if p.Addr().Is4() == (t.Family == nftables.TableFamilyIPv4) {
-			list = append(list, p)
+// overlaySubnets yields the subnets of the overlay networks that belong to the table's address family, each with its network.
+func overlaySubnets(networks []layout.Network, t *nftables.Table) iter.Seq2[layout.Network, netip.Prefix] {
+	return func(yield func(layout.Network, netip.Prefix) bool) {
+		for _, n := range networks {
+			for _, p := range n.Subnets {
+				inFamily := t.Family == nftables.TableFamilyINet || p.Addr().Is4() == (t.Family == nftables.TableFamilyIPv4)
+				if n.LAN == "" && inFamily && !yield(n, p) {
+					return
+				}
+			}
 		}
 	}
-	return list
 }
 
 // protectHost blocks machines from this host's services, except for DHCP and DNS on their own
@@ -328,72 +331,31 @@ func protectHost(c *nftables.Conn, t *nftables.Table, networks []layout.Network)
 		join(protocol(icmp6), accept),
 		join(marked(layout.MarkDiverted), accept),
 	)
-	for _, n := range networks {
-		if n.LAN != "" {
-			continue // a bridged network has no gateway services
-		}
-		bridge := from(n.Bridge() + "\x00")
+	for n, p := range overlaySubnets(networks, t) {
+		bridge, gateway := from(n.Bridge()+"\x00"), destination(ipam.Gateway(p))
 		if !n.Isolated {
 			host.add(join(bridge, marked(layout.MarkPublished), accept))
 		}
-		for _, p := range subnets(n, t) {
-			gateway := destination(ipam.Gateway(p))
-			host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))
-			if p.Addr().Is4() { // DHCPv6 requests are read from a packet socket before this chain
-				broadcast := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))
-				host.add(join(bridge, protocol(udp), port(67), broadcast, accept), join(bridge, protocol(udp), port(67), gateway, accept))
-			}
+		host.add(join(bridge, protocol(udp), port(53), gateway, accept), join(bridge, protocol(tcp), port(53), gateway, accept))
+		if p.Addr().Is4() { // DHCPv6 requests are read from a packet socket before this chain
+			broadcast := destination(netip.AddrFrom4([4]byte{255, 255, 255, 255}))
+			host.add(join(bridge, protocol(udp), port(67), broadcast, accept), join(bridge, protocol(udp), port(67), gateway, accept))
 		}
 	}
 	host.add(drop)
-	closeOverlays(c, t, networks)
 }
 
 // dropForgedOverlaySources returns rules against packets that claim an overlay's address, but come from elsewhere. This server
 // would send its answer into the overlay, for example from another project's published UDP port. The workloads of a routed network
 // do send such packets, so there the rules protect only the gateway's address.
 func dropForgedOverlaySources(t *nftables.Table, networks []layout.Network) (list []exprs) {
-	for _, n := range networks {
-		for _, p := range subnets(n, t) {
-			if !n.NAT && !n.Isolated {
-				p = netip.PrefixFrom(ipam.Gateway(p), p.Addr().BitLen())
-			}
-			if n.LAN == "" {
-				list = append(list, join(source(p), not(from(n.Bridge()+"\x00")), drop))
-			}
+	for n, p := range overlaySubnets(networks, t) {
+		if !n.NAT && !n.Isolated {
+			p = netip.PrefixFrom(ipam.Gateway(p), p.Addr().BitLen())
 		}
+		list = append(list, join(source(p), not(from(n.Bridge()+"\x00")), drop))
 	}
 	return list
-}
-
-// closeOverlays keeps the guests that use this host's sockets out of the overlays, and away from their gateways. These are
-// machines with a user-mode NIC, and containers in the host network. Like external hosts, they need a floating IP.
-func closeOverlays(c *nftables.Conn, t *nftables.Table, networks []layout.Network) {
-	const chain = "from_host_sockets"
-	guest := addChain(c, t, chain)
-	// IPV6_FREEBIND needs no privilege. NAT would track a packet from a workload's address, and route the "replies" to that workload.
-	guest.add(join(not(localSource()), drop))
-	guest.add(join(redirected(), accept), join(to(bridges), drop))
-	guest.add(join(to(taps), drop), join(to(vxlans), drop)) // SO_BINDTODEVICE can select a port instead of its bridge.
-	for _, n := range networks {
-		for _, p := range subnets(n, t) {
-			if n.LAN == "" {
-				guest.add(join(destination(ipam.Gateway(p)), drop))
-			}
-		}
-	}
-	output := filterChain(c, t, "user_mode", nftables.ChainHookOutput, nftables.ChainPriorityFilter)
-	output.add(join(sentByHypervisor(), jump(chain)), join(marked(layout.MarkHostNetwork), jump(chain)))
-}
-
-// sentByHypervisor matches a packet whose socket belongs to the Unix user of a machine.
-func sentByHypervisor() exprs {
-	native := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
-	return exprs{
-		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: native(^uint32(1<<confine.UserBits - 1)), Xor: native(0)},
-		equals(native(confine.FirstUser)),
-	}
 }
 
 // forwardingRules adds the rules that forward outbound traffic from the networks that allow it.
@@ -418,11 +380,9 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 	forward.add(led...)
 	// A machine must not be able to forge packets for another server's tunnel.
 	forward.add(join(from(bridges), protocol(udp), tunnelPorts(), drop), join(from(bridges), to(bridges), drop))
-	for _, n := range networks {
-		for _, p := range subnets(n, t) {
-			if n.NAT {
-				out.add(masquerade(join(source(p), not(to(bridges))))...)
-			}
+	for n, p := range overlaySubnets(networks, t) {
+		if n.NAT {
+			out.add(masquerade(join(source(p), not(to(bridges))))...)
 		}
 	}
 	forward.add(join(not(to(bridges)), accept), join(established(), accept))

@@ -94,12 +94,8 @@ func hideWorkloads(back rules, v ipVersion, networks []layout.Network, floatingI
 	unprivileged := loadPortRange(withPort.RegProtoMin, layout.FirstNATPortTCP) // NFS servers trust privileged ports.
 	// The server itself connects from the floating IP, and would keep a privileged port.
 	workloads := []exprs{marked(layout.MarkHostNetwork), addressInSet(floatingIPs, v.source, v.size)}
-	for _, n := range networks {
-		for _, p := range subnets(n, back.table) {
-			if n.LAN == "" {
-				workloads = append(workloads, source(p))
-			}
-		}
+	for _, p := range overlaySubnets(networks, back.table) {
+		workloads = append(workloads, source(p))
 	}
 	for _, workload := range workloads {
 		back.add(

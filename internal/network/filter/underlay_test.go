@@ -127,6 +127,7 @@ func TestExternalHostCannotClaimAnOverlayAddress(t *testing.T) {
 
 func TestHostNetworkCannotSendToATap(t *testing.T) {
 	w := newTestbed(t)
+	w.server.Do(networktest.End{Name: w.network.Members[0].Tap, Address: "2001:db8::1/64"}.Up)
 	w.apply()
 	for mark, want := range map[int]error{0: nil, layout.MarkHostNetwork: unix.EPERM} {
 		d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) (err error) {
@@ -136,8 +137,10 @@ func TestHostNetworkCannotSendToATap(t *testing.T) {
 			})
 			return err
 		}}
-		if err := w.server.Try(func() error { return sendWith(d, "255.255.255.255:9") }); !errors.Is(err, want) {
-			t.Errorf("send with the mark %#x: got %v, want %v", mark, err, want)
+		for _, to := range []string{"255.255.255.255:9", "[ff05::1]:9"} { // The network has no IPv6 subnet.
+			if err := w.server.Try(func() error { return sendWith(d, to) }); !errors.Is(err, want) {
+				t.Errorf("send to %s with the mark %#x: got %v, want %v", to, mark, err, want)
+			}
 		}
 	}
 }
