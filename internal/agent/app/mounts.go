@@ -23,7 +23,6 @@ import (
 	"github.com/argon-cluster/argon/internal/share/cephmount"
 	"github.com/argon-cluster/argon/internal/share/hostmount"
 	"github.com/argon-cluster/argon/internal/share/sharerecord"
-	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/cephfs"
 )
 
@@ -133,8 +132,8 @@ func PrepareCephMount(
 	if a.Key, err = (cephfs.Subvolume{Client: client, ShareID: id}).Key(ctx, m.ReadOnly); err != nil {
 		return nil, err
 	}
-	a.Conf = cephcli.Config(catalog.Named(&st.Stores, store).GetCeph().GetFsid(), a.Monitors, a.Key)
-	return a, nil
+	a.Conf, err = client.Config(a.Key)
+	return a, err
 }
 
 // ReleaseMountPoints releases each of a server's mount points once its share has been unmounted for

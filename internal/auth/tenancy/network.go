@@ -58,8 +58,8 @@ func spoofingNeeds(st *catalog.State, spec *argonv1.MachineSpec) (needs []Need) 
 				need("allowed IP %s", p)
 			}
 		}
-		// The MAC address of a server or a router would attract its traffic. Restores and exports keep those that Argon assigns.
-		if mac := nic.GetMac(); bridged && mac != "" && !strings.HasPrefix(mac, hypervisor.MACPrefix) {
+		// A copy of another host's MAC address attracts its traffic. Argon's own prefix is exempt, because restores keep the address.
+		if mac := nic.GetMac(); bridged && mac != "" && !hypervisor.IsAssignable(mac) {
 			need("MAC address %s", mac)
 		}
 		if bridged && len(nic.GetAllowedMacs()) > 0 {

@@ -44,7 +44,11 @@ func InstallRules(ctx context.Context, runDir string) error {
 	if err := os.Mkdir(dir, 0o755); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err := renameio.WriteFile(filepath.Join(dir, "59-argon.rules"), []byte(rules), 0o644); err != nil {
+	path := filepath.Join(dir, "59-argon.rules")
+	if old, _ := os.ReadFile(path); string(old) == rules {
+		return nil
+	}
+	if err := renameio.WriteFile(path, []byte(rules), 0o644); err != nil {
 		return fmt.Errorf("install udev rules: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)

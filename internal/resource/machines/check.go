@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
@@ -48,16 +49,6 @@ func validPortAddress(a netip.Addr) bool {
 	return a.Zone() == "" && (a.IsGlobalUnicast() || a.IsUnspecified() || a == netip.IPv6Loopback() || a.String() == "127.0.0.1")
 }
 
-// isServerAddress reports whether an address belongs to a server or is the console IP.
-func isServerAddress(st *catalog.State, a netip.Addr) bool {
-	for s := range st.Servers.Values() {
-		if slices.Contains(record.HostAddresses(s), a) {
-			return true
-		}
-	}
-	return a == consoleip.Of(st.Cluster)
-}
-
 // checkNameFree returns an error if a machine, an app or an app's next instance has a name. They share one
 // namespace in networks.
 func checkNameFree(st *catalog.State, name string) error {
@@ -85,7 +76,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 	storePorts := store.Ports()
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
-		if a := record.PortAddress(p); a.IsGlobalUnicast() && !isServerAddress(st, a) {
+		if a := record.PortAddress(p); a.IsGlobalUnicast() && networks.ServerAddresses(st)[a] == "" {
 			return resource.Invalidf("%s: cannot publish port %s on %s: no server has that address", is, word, a)
 		}
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {

@@ -227,6 +227,13 @@ func infrastructure(st *catalog.State) map[netip.Addr]string {
 	for _, a := range driver.ExternalAddresses(st) {
 		owners[a] = "a Ceph store"
 	}
+	maps.Copy(owners, ServerAddresses(st))
+	return owners
+}
+
+// ServerAddresses returns the owners of the addresses of the servers and the console.
+func ServerAddresses(st *catalog.State) map[netip.Addr]string {
+	owners := map[netip.Addr]string{}
 	for s := range st.Servers.Values() {
 		for _, a := range record.HostAddresses(s) {
 			owners[a] = resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String()

@@ -284,7 +284,7 @@ func ApplySpec(st *catalog.State, app *catalogv1.App, m *catalogv1.Machine) erro
 	}
 	// Admission checks only the template, so a MAC address that an earlier template chose must not outlast it.
 	assigned := slices.DeleteFunc(slices.Clone(had), func(h *argonv1.NetworkInterface) bool {
-		return !strings.HasPrefix(h.GetMac(), hypervisor.MACPrefix)
+		return !hypervisor.IsAssignable(h.GetMac())
 	})
 	m.Spec.Networks = workload.Interfaces(m.GetMeta().GetId(), m.GetSpec().GetNetworks(), assigned)
 	for _, n := range m.GetSpec().GetNetworks() {

@@ -30,7 +30,9 @@ const BlocklistSeconds = 10 * 365 * 24 * 60 * 60
 type Client struct {
 	// Conf is the path of a ceph.conf that contains the user's key.
 	Conf string
-	// Monitors holds the addresses in that file.
+	// FSID identifies the cluster.
+	FSID string
+	// Monitors holds the monitors' resolved addresses.
 	Monitors []netip.AddrPort
 	// User is the CephX user, without the prefix "client.".
 	User string

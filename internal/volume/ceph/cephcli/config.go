@@ -35,11 +35,14 @@ objecter_timeout = 0.5
 objecter_tick_interval = 0.5
 `
 
-// Config returns the content of a ceph.conf for a client. A client contacts all monitors at once,
-// because the server of any one may have failed.
-func Config(fsid string, monitors []netip.AddrPort, key string) []byte {
+// Config returns the content of a ceph.conf for a client of the same cluster that has the given key. A client contacts all
+// monitors at once, because the server of any one may have failed.
+func (c *Client) Config(key string) ([]byte, error) {
+	if strings.ContainsAny(c.FSID+key, "\r\n") {
+		return nil, errors.New("write Ceph client configuration: a value contains a line break")
+	}
 	var monHost []string
-	for _, at := range monitors {
+	for _, at := range c.Monitors {
 		monHost = append(monHost, "v2:"+at.String())
 	}
 	return fmt.Appendf(nil, `[global]
@@ -51,27 +54,28 @@ log_file = ""
 admin_socket = ""
 client_mount_timeout = 10
 mon_client_hunt_parallel = 5
-%s`, fsid, strings.Join(monHost, ","), key, CommonOptions)
+%s`, c.FSID, strings.Join(monHost, ","), key, CommonOptions), nil
 }
 
 // New writes a client configuration that only its owner can read to path, and returns a Client that
 // uses it. The file is replaced atomically, and only if it differs.
 func New(ctx context.Context, path string, c *argonv1.CephConnection, key string) (*Client, error) {
-	if strings.ContainsAny(c.GetFsid()+key, "\r\n") {
-		return nil, errors.New("write Ceph client configuration: a value contains a line break")
-	}
 	monitors, err := resolveMonitors(ctx, c.GetMonitors())
 	if err != nil {
 		return nil, err
 	}
-	config := Config(c.GetFsid(), monitors, key)
+	client := &Client{Conf: path, FSID: c.GetFsid(), Monitors: monitors, User: c.GetUser(), Pool: c.GetPool(), FileSystem: c.GetFileSystem()}
+	config, err := client.Config(key)
+	if err != nil {
+		return nil, err
+	}
 	if old, _ := os.ReadFile(path); !bytes.Equal(old, config) {
 		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), renameio.WriteFile(path, config, 0o600))
 		if err != nil {
 			return nil, fmt.Errorf("write Ceph client configuration: %w", err)
 		}
 	}
-	return &Client{Conf: path, Monitors: monitors, User: c.GetUser(), Pool: c.GetPool(), FileSystem: c.GetFileSystem()}, nil
+	return client, nil
 }
 
 // These are the monitors' default ports for the two versions of Ceph's protocol.

@@ -31,7 +31,7 @@ func TestResolveMonitors(t *testing.T) {
 	}
 }
 
-// Anyone who can answer at a monitor's address can run a monitor without a key.
+// By default, a client accepts a monitor that has no key. An impostor can run such a monitor.
 func TestClientRefusesAMonitorWithoutAKey(t *testing.T) {
 	if _, err := exec.LookPath("ceph-mon"); err != nil {
 		t.Skip("needs the package ceph-mon")
