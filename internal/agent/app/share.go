@@ -84,7 +84,7 @@ func (s *Services) serveFileServer(ctx context.Context, conn net.Conn, m *catalo
 func (s *Services) sendExports(ctx context.Context, w io.Writer, instanceID string) error {
 	var last *share.Export
 	for out := json.NewEncoder(w); ; {
-		changed := s.o.View.ChangedAmong(catalog.KindMachine, catalog.KindServer)
+		changed := s.o.View.ChangedAmong(catalog.KindMachine, catalog.KindServer, catalog.KindFloatingIP)
 		st := s.o.View.State()
 		// Once the file server is assigned elsewhere, its record no longer describes this container.
 		if m := st.Machines.Get(instanceID); m.GetAssignment().GetServerId() == s.o.ServerID {

@@ -20,10 +20,16 @@ func masquerade(match exprs) []exprs {
 	}
 	return []exprs{
 		// The server may listen on a TCP port in this range, so the workload must not choose one.
-		join(match, protocol(tcp), from(layout.FirstNATPortTCP, true)),
-		join(match, protocol(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.
+		join(match, trackedAs(tcp), from(layout.FirstNATPortTCP, true)),
+		join(match, trackedAs(udp), from(layout.FirstNATPortUDP, false)), // Hole punching needs a stable port.
 		join(match, exprs{&expr.Masq{}}),
 	}
+}
+
+// trackedAs matches the protocol of a packet's tracked connection. NAT rules must use it instead of the packet's protocol, because
+// the two differ behind an IPv6 authentication header, and the first packet decides the NAT of all later ones.
+func trackedAs(p byte) exprs {
+	return exprs{&expr.Ct{Register: 1, Key: expr.CtKeyPROTOCOL}, equals([]byte{p})}
 }
 
 // loadPortRange loads a port into a register, and the highest port into the next one.

@@ -99,7 +99,7 @@ func hideWorkloads(back rules, v ipVersion, networks []layout.Network, floatingI
 	}
 	for _, workload := range workloads {
 		back.add(
-			join(workload, toFloatingIP, protocol(tcp), unprivileged, exprs{originalDestination, &withPort}),
+			join(workload, toFloatingIP, trackedAs(tcp), unprivileged, exprs{originalDestination, &withPort}),
 			join(workload, toFloatingIP, exprs{originalDestination, &translate}),
 		)
 	}

@@ -126,7 +126,7 @@ func Export(st *catalog.State, fileServer *catalogv1.Machine) share.Export {
 	}
 	if len(settings.GetAllow()) > 0 {
 		grants := e // This copy does not grow with the exceptions.
-		for _, a := range natAddresses(st, NetworkID(fileServer.GetSpec())) {
+		for _, a := range natAddresses(st, fileServer) {
 			if _, granted := grants.Match(a); granted {
 				e.Clients = append(e.Clients, share.Client{Prefix: netip.PrefixFrom(a, a.BitLen()), Denied: true})
 			}
@@ -141,10 +141,17 @@ func Export(st *catalog.State, fileServer *catalogv1.Machine) share.Export {
 	return e
 }
 
-// natAddresses returns the addresses behind which NAT hides workloads: those of the servers, and the
-// gateways of an overlay network. A CIDR that contains them must not admit every workload.
-func natAddresses(st *catalog.State, networkID string) (list []netip.Addr) {
-	if n := st.Networks.Get(networkID); n.GetSpec().GetOverlay() != nil {
+// natAddresses returns the addresses behind which NAT hides workloads: those of the servers, the file server's floating IPs,
+// and the gateways of its overlay network. A CIDR that contains them must not admit every workload.
+func natAddresses(st *catalog.State, fileServer *catalogv1.Machine) (list []netip.Addr) {
+	for f := range st.FloatingIPsOf(fileServer.GetMeta().GetId()) {
+		for _, text := range f.GetSpec().GetIps() {
+			if a, err := netip.ParseAddr(text); err == nil {
+				list = append(list, a)
+			}
+		}
+	}
+	if n := st.Networks.Get(NetworkID(fileServer.GetSpec())); n.GetSpec().GetOverlay() != nil {
 		for _, p := range record.Subnets(n) {
 			list = append(list, ipam.Gateway(p))
 		}

@@ -53,8 +53,11 @@ func TestExport(t *testing.T) {
 func TestExportDeniesServers(t *testing.T) {
 	st := testState(t)
 	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", HostAddresses: []string{"10.3.0.1/16", "192.0.2.1/24"}})
-	e := Export(st, st.Machines.Get("home"))
-	for address, want := range map[string]bool{"10.2.0.1": false, "10.3.0.1": false, "10.2.0.2": true} {
+	st.FloatingIPs.Put("f", &catalogv1.FloatingIP{
+		Spec: &argonv1.FloatingIPSpec{Ips: []string{"10.4.0.1"}, To: &argonv1.FloatingIPTarget{MachineId: "home"}},
+	})
+	e := Export(st.Relink(), st.Machines.Get("home"))
+	for address, want := range map[string]bool{"10.2.0.1": false, "10.3.0.1": false, "10.4.0.1": false, "10.2.0.2": true} {
 		if _, got := e.Match(netip.MustParseAddr(address)); got != want {
 			t.Errorf("access of %s = %t, want %t", address, got, want)
 		}
@@ -64,7 +67,7 @@ func TestExportDeniesServers(t *testing.T) {
 func TestExportNeverDeniesTheUnspecifiedAddress(t *testing.T) {
 	st := testState(t)
 	st.Servers.Put("a", &argonv1.Server{Address: "10.2.0.1", DataAddress: "::", HostAddresses: []string{"0.0.0.0/8"}})
-	if list := natAddresses(st, ""); slices.ContainsFunc(list, netip.Addr.IsUnspecified) {
+	if list := natAddresses(st, nil); slices.ContainsFunc(list, netip.Addr.IsUnspecified) {
 		t.Errorf("got %v", list)
 	}
 }
