@@ -214,6 +214,8 @@ type listener struct {
 	reportedBusy bool      // whether Options.Busy was called with an error
 	cancel       context.CancelFunc
 	done         sync.WaitGroup
+	// flows maps a UDP client's netip.AddrPort to its *udpFlow. Any goroutine may use it.
+	flows sync.Map
 
 	// pub is any one of the publications in pubs. It is used in messages.
 	pub Publication

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,7 +32,6 @@ const (
 
 // servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
-	var flows sync.Map // It maps a client's netip.AddrPort to its *udpFlow.
 	buf := make([]byte, maxDatagram)
 	for {
 		n, address, err := conn.ReadFrom(buf)
@@ -41,18 +42,37 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if err != nil || !ok {
 			continue // The error is about an undeliverable reply, which affects only one client.
 		}
-		if s, ok := flows.Load(from.AddrPort()); ok {
+		if from.IP.IsUnspecified() {
+			continue // The source is forged, and replies would go to the loopback address.
+		}
+		if s, ok := l.flows.Load(from.AddrPort()); ok {
 			s.(*udpFlow).enqueue(buf[:n])
 		} else if l.allowFlow() {
-			s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen)}
-			s.enqueue(buf[:n])
-			flows.Store(from.AddrPort(), s)
 			ctx, release := l.admit(ctx, from)
+			ctx, end := context.WithCancel(ctx)
+			s := &udpFlow{conn: conn, address: from, end: end, queue: make(chan []byte, flowQueueLen)}
+			s.enqueue(buf[:n])
+			l.flows.Store(from.AddrPort(), s)
 			l.done.Go(func() {
 				defer release()
-				defer flows.Delete(from.AddrPort())
+				defer l.flows.Delete(from.AddrPort())
 				l.serveFlow(ctx, s)
 			})
+		}
+	}
+}
+
+// EndFlows ends the UDP flows whose clients are in the subnets. A backend can keep a flow alive for as long as it
+// likes, so it would otherwise reach the next owner of its client's address.
+func (p *Ports) EndFlows(subnets []netip.Prefix) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, l := range p.listeners {
+		for client, s := range l.flows.Range {
+			address := client.(netip.AddrPort).Addr().Unmap()
+			if slices.ContainsFunc(subnets, func(subnet netip.Prefix) bool { return subnet.Contains(address) }) {
+				s.(*udpFlow).end()
+			}
 		}
 	}
 }
@@ -64,14 +84,14 @@ func (l *listener) serveFlow(ctx context.Context, s *udpFlow) {
 		return
 	}
 	defer end()
-	ctx, cancel := context.WithCancel(ctx)
-	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, packetsOf(guest))
+	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx}, packetsOf(guest))
 }
 
 // udpFlow is the state of one external client of a published port.
 type udpFlow struct {
 	conn    net.PacketConn
 	address net.Addr
+	end     context.CancelFunc
 	queue   chan []byte
 	// queuedBytes is the size of the datagrams in queue.
 	queuedBytes atomic.Int64
@@ -103,12 +123,11 @@ func packetsOf(conn net.Conn) packetConn {
 // flowConn is the client's end of a flow.
 type flowConn struct {
 	*udpFlow
-	ctx    context.Context
-	cancel context.CancelFunc
+	ctx context.Context
 }
 
 func (r *flowConn) Close() error {
-	r.cancel()
+	r.end()
 	return nil
 }
 

@@ -2,7 +2,11 @@ package network
 
 import (
 	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
 	"net"
+	"net/netip"
 	"strconv"
 	"strings"
 	"sync"
@@ -52,6 +56,44 @@ func TestNewFlowsDisplaceOldOnes(t *testing.T) {
 			t.Fatalf("got %q", got)
 		}
 	}
+}
+
+// flowSource is a published UDP socket that receives one datagram from each client, and is then closed.
+type flowSource struct {
+	net.PacketConn
+
+	clients []string
+}
+
+func (s *flowSource) ReadFrom([]byte) (int, net.Addr, error) {
+	if len(s.clients) == 0 {
+		return 0, nil, net.ErrClosed
+	}
+	from := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(s.clients[0]))
+	s.clients = s.clients[1:]
+	return 0, from, nil
+}
+
+func TestFlowsToUnsafeClientsEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewPorts(Options{Log: slog.New(slog.DiscardHandler), Dial: func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}})
+		l := &listener{ports: p, pubs: []Publication{{ServerID: "b"}}}
+		p.listeners[portKey{}] = l
+		l.servePackets(t.Context(), &flowSource{clients: []string{"10.7.0.2:1", "[::ffff:10.7.0.3]:1", "10.8.0.2:1", "[::]:1"}})
+		p.EndFlows([]netip.Prefix{netip.MustParsePrefix("10.7.0.0/24")})
+		synctest.Wait()
+		var left []any
+		for client := range l.flows.Range {
+			left = append(left, client)
+		}
+		if fmt.Sprint(left) != "[10.8.0.2:1]" {
+			t.Errorf("got the flows %v", left)
+		}
+		l.done.Wait()
+	})
 }
 
 // More ports must not give a project more flows.

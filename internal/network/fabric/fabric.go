@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"reflect"
 	"slices"
@@ -40,7 +41,7 @@ const (
 	initialBackoff = time.Second
 )
 
-// Options configures a Fabric. All fields except ForwardFloatingIPs are required.
+// Options configures a Fabric. All fields except ForwardFloatingIPs and Forget are required.
 type Options struct {
 	// ServerID is used to tag the network devices that this server creates on the host.
 	ServerID string
@@ -52,6 +53,9 @@ type Options struct {
 	// Protect installs the firewall rules for the networks. No machine is connected unless it
 	// succeeds.
 	Protect func([]layout.Network) error
+	// Forget discards the flows of overlay subnets that are new on this host, because a subnet may have belonged to
+	// another project. It is called after Protect, and no machine is connected unless it succeeds.
+	Forget func([]netip.Prefix) error
 	// Encrypt sets up the WireGuard device (layout.WireGuard) if any network is encrypted. No
 	// encrypted network is created unless it succeeds.
 	Encrypt func([]layout.Network) error
@@ -278,11 +282,23 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 			f.errs.add(n.ID, unencrypted)
 		}
 	}
-	f.errs.add(allNetworksKey, f.opts.Protect(networks))
+	f.errs.add(allNetworksKey, f.protect(networks))
 	f.errs.add(divertKey, f.kernel.syncDivert(networks))
 	if f.errs[allNetworksKey] == nil {
 		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks))
 	}
+}
+
+// protect installs the firewall rules, and then discards the flows that predate them. The caller holds mu.
+func (f *Fabric) protect(networks []layout.Network) error {
+	err := f.opts.Protect(networks)
+	if err == nil && len(f.kernel.newSubnets) > 0 && f.opts.Forget != nil {
+		err = f.opts.Forget(f.kernel.newSubnets)
+	}
+	if err == nil {
+		f.kernel.newSubnets = nil
+	}
+	return err
 }
 
 // localView returns a copy of the networks that lists only the machine interfaces on this server.

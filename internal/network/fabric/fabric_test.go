@@ -51,6 +51,25 @@ func (s *server) apply(networks ...layout.Network) {
 
 var subnet = netip.MustParsePrefix("10.7.0.0/24")
 
+// A restart of the daemon must not end the flows of its networks.
+func TestOnlyNewSubnetsAreForgotten(t *testing.T) {
+	s, n := newServer(t, "192.0.2.1"), layout.Network{ID: "n", Number: 1, Subnets: []netip.Prefix{subnet}}
+	var forgotten []netip.Prefix
+	s.fabric.opts.Forget = func(subnets []netip.Prefix) error {
+		forgotten = append(forgotten, subnets...)
+		return nil
+	}
+	for i, step := range []struct {
+		networks []layout.Network
+		total    int
+	}{{[]layout.Network{n}, 1}, {[]layout.Network{n}, 1}, {nil, 1}, {[]layout.Network{n}, 2}} {
+		s.Do(func() error { return s.fabric.apply(step.networks, true) })
+		if len(forgotten) != step.total {
+			t.Fatalf("step %d: forgot %v, want the subnet %d times", i, forgotten, step.total)
+		}
+	}
+}
+
 // guest is a simulated machine whose end of the veth pair is called eth0.
 type guest struct {
 	*networktest.Host

@@ -44,6 +44,8 @@ type kernel struct {
 	announced map[netip.Addr]announcement
 	// claimed maps each floating IP whose guest exists on this host to the address's bridge.
 	claimed map[netip.Addr]string
+	// newSubnets holds the subnets that bridges have received since the last call of Options.Forget.
+	newSubnets []netip.Prefix
 }
 
 func newKernel(h *netlink.Handle, address, serverID string, guard ingress.Guard) *kernel {
@@ -247,6 +249,11 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 			if err := k.handle.AddrDel(l, &a); err != nil {
 				return nil, fmt.Errorf("remove address %s: %w", a.IPNet, err)
 			}
+		}
+	}
+	for _, p := range n.Subnets {
+		if !slices.ContainsFunc(has, func(a netlink.Addr) bool { return a.IPNet.String() == gatewayOf(p) }) {
+			k.newSubnets = append(k.newSubnets, p)
 		}
 	}
 	for _, text := range wanted {

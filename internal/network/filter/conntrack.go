@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net"
+	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/network/layout"
@@ -156,4 +159,28 @@ func limitAllowedMACs(counts *nftables.Set, limit uint32, n layout.Network, m la
 		list = append(list, join(from(n.Bridge()+"\x00"), exprs{sourceMAC.load(1), equals(extra)}, charge))
 	}
 	return list
+}
+
+// ForgetConnections deletes the tracked connections that have an address in the subnets. NAT would otherwise
+// forward the replies to a removed network into the next network that gets its subnet.
+func ForgetConnections(subnets []netip.Prefix) error {
+	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
+		if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, inSubnets(subnets)); err != nil {
+			return fmt.Errorf("filter: delete the tracked connections of %v: %w", subnets, err)
+		}
+	}
+	return nil
+}
+
+// inSubnets implements netlink.CustomConntrackFilter.
+type inSubnets []netip.Prefix
+
+func (s inSubnets) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
+	// These are the two real endpoints. The destinations differ from them only by NAT.
+	return s.contain(flow.Forward.SrcIP) || s.contain(flow.Reverse.SrcIP)
+}
+
+func (s inSubnets) contain(ip net.IP) bool {
+	a, _ := netip.AddrFromSlice(ip)
+	return slices.ContainsFunc(s, func(subnet netip.Prefix) bool { return subnet.Contains(a.Unmap()) })
 }

@@ -32,6 +32,47 @@ func TestMachineCannotShadowAUDPPort(t *testing.T) {
 	}
 }
 
+// Conntrack skips an IPv6 authentication header (RFC 4302), but nftables takes it for the transport protocol.
+func TestAuthenticationHeaderCannotChooseTheNATPort(t *testing.T) {
+	w := newTestbed6(t)
+	w.apply()
+	hostile, client := listenUDP(t, w.machine, "[::]:700"), listenUDP(t, w.outside, "[::]:5000")
+	w.server.Do(func() error { return os.WriteFile("/proc/sys/net/netfilter/nf_conntrack_checksum", []byte("0"), 0) })
+	header, datagram := []byte{udp, 2, 15: 0}, []byte{700 >> 8, 700 & 0xff, 5000 >> 8, 5000 & 0xff, 0, 8, 1, 1}
+	w.machine.Do(func() error {
+		conn, err := net.Dial("ip6:51", externalAddress6)
+		if err == nil {
+			_, err = conn.Write(slices.Concat(header, datagram))
+			err = errors.Join(err, conn.Close())
+		}
+		return err
+	})
+	mapped, err := hostile.send(client, netip.AddrPortFrom(netip.MustParseAddr(externalAddress6), 5000), timeout)
+	if err != nil || mapped.Port() < layout.FirstNATPortUDP {
+		t.Errorf("the machine's datagram came from %v: %v", mapped, err)
+	}
+}
+
+func TestForgetConnections(t *testing.T) {
+	w := newTestbed6(t)
+	w.apply()
+	machine, client := listenUDP(t, w.machine, ":9100"), listenUDP(t, w.outside, ":5000")
+	for i, address := range []string{externalAddress, externalAddress6} {
+		mapped, err := machine.send(client, netip.AddrPortFrom(netip.MustParseAddr(address), 5000), timeout)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.server.Do(func() error { return ForgetConnections([]netip.Prefix{w.network.Subnets[1-i]}) })
+		if _, err := client.send(machine, mapped, timeout); err != nil {
+			t.Errorf("%s: the flow of another subnet has ended: %v", address, err)
+		}
+		w.server.Do(func() error { return ForgetConnections([]netip.Prefix{w.network.Subnets[i]}) })
+		if _, err := client.send(machine, mapped, blockedTimeout); err == nil {
+			t.Errorf("%s: a reply in a forgotten flow has arrived", address)
+		}
+	}
+}
+
 // The server listens on the port that NAT has chosen for the machine's flow.
 func TestMachineCannotShadowATCPPort(t *testing.T) {
 	client := &net.TCPAddr{IP: net.ParseIP(externalAddress), Port: 5000}
