@@ -77,7 +77,7 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 		return fmt.Errorf("open the container's cgroup: %w", err)
 	}
 	defer group.Close()
-	ports.StorageHosts = nil
+	ports.TCP, ports.Storage, ports.StorageHosts = slices.Concat(ports.TCP, ports.Storage), nil, nil // No group is exempt.
 	filter := func(ports Ports, verdict int32) asm.Instructions {
 		return append(refusePorts(ports, nil),
 			asm.Mov.Imm(asm.R0, verdict).WithSymbol("address"), asm.Return(),
@@ -86,7 +86,7 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	unbindable := ports
 	unbindable.TCP, unbindable.UDP = slices.Concat(ports.TCP, reserved.TCP), slices.Concat(ports.UDP, reserved.UDP)
 	bind := filter(unbindable, allowPrivileged)
-	connect := append(refusePrivilegedSource(ports.TrustsRoot), filter(ports, allow)...)
+	connect := slices.Concat(markAgain(mark), refusePrivilegedSource(ports.TrustsRoot), filter(ports, allow))
 	setMark := asm.Instructions{
 		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
 	}
@@ -95,6 +95,21 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4), bind...)),
 		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), bind...)),
 		attachFilters(group, connect, connect))
+}
+
+// markAgain returns a program fragment that marks a socket as it connects. The kernel does not run the program for new sockets
+// on those that it creates on a process's behalf, such as the subflows of MPTCP and the TCP sockets of SMC.
+func markAgain(mark int32) asm.Instructions {
+	const size = 4
+	return asm.Instructions{
+		asm.Mov.Reg(asm.R6, asm.R1),
+		asm.StoreImm(asm.RFP, -size, int64(mark), asm.Word),
+		asm.Mov.Imm(asm.R2, unix.SOL_SOCKET), asm.Mov.Imm(asm.R3, unix.SO_MARK),
+		asm.Mov.Reg(asm.R4, asm.RFP), asm.Add.Imm(asm.R4, -size), asm.Mov.Imm(asm.R5, size),
+		asm.FnSetsockopt.Call(),
+		asm.JNE.Imm(asm.R0, 0, "refuse"),
+		asm.Mov.Reg(asm.R1, asm.R6),
+	}
 }
 
 // refusePrivilegedSource returns a program fragment that rejects a destination port if the socket is bound to a privileged port.

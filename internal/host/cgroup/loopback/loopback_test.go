@@ -116,6 +116,29 @@ func TestBlock(t *testing.T) {
 }
 
 func TestExemptRefusesPrivilegedSources(t *testing.T) {
+	want := []string{"privileged 192.0.2.1:8000", "privileged [2001:db8::1]:8000"}
+	dials := append([]string{"tcp 192.0.2.1:8000", "privileged 192.0.2.1:3300"}, want...)
+	if got := refusedIfExempt(t, Ports{TrustsRoot: 8000}, dials); !slices.Equal(got, want) {
+		t.Errorf("refused: %q", got)
+	}
+}
+
+func TestExemptIgnoresTheStorageGroup(t *testing.T) {
+	dials := []string{"tcp 192.0.2.1:6800"}
+	if got := refusedIfExempt(t, Ports{Storage: []uint16{6800}, StorageGroup: int32(os.Getgid())}, dials); !slices.Equal(got, dials) {
+		t.Errorf("refused: %q", got)
+	}
+}
+
+// A socket whose mark was removed stands for one that the kernel has created.
+func TestExemptMarksSocketsAsTheyConnect(t *testing.T) {
+	if got := refusedIfExempt(t, Ports{}, []string{"unmarked 192.0.2.1:9", "unmarked [2001:db8::1]:9"}); len(got) > 0 {
+		t.Errorf("refused: %q", got)
+	}
+}
+
+// refusedIfExempt is like refused, for a cgroup to which Exempt applies.
+func refusedIfExempt(t *testing.T, ports Ports, dials []string) []string {
 	tree := open(t)
 	if os.Geteuid() != 0 {
 		t.Skip("requires root to load eBPF programs")
@@ -125,14 +148,10 @@ func TestExemptRefusesPrivilegedSources(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer g.Destroy()
-	if err := Exempt(tree.Dirs().V2, Ports{TrustsRoot: 8000}, Ports{}, 1); err != nil {
+	if err := Exempt(tree.Dirs().V2, ports, Ports{}, 1); err != nil {
 		t.Fatal(err)
 	}
-	want := []string{"privileged 192.0.2.1:8000", "privileged [2001:db8::1]:8000"}
-	dials := append([]string{"tcp 192.0.2.1:8000", "privileged 192.0.2.1:3300"}, want...)
-	if got := refused(t, g, unix.CLONE_NEWNET, dials); !slices.Equal(got, want) {
-		t.Errorf("refused: %q", got)
-	}
+	return refused(t, g, unix.CLONE_NEWNET, dials)
 }
 
 // Block returns an error if it cannot install the filter.
@@ -253,5 +272,17 @@ func try(kind, address string) error {
 	if kind == "sendto" {
 		return unix.Sendto(fd, []byte("x"), 0, to)
 	}
+	if kind == "unmarked" {
+		return connectUnmarked(fd, to)
+	}
 	return unix.Connect(fd, to)
+}
+
+// connectUnmarked removes a socket's mark, and returns an error unless connecting restores it.
+func connectUnmarked(fd int, to unix.Sockaddr) error {
+	err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, 0), unix.Connect(fd, to))
+	if mark, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK); err == nil && mark == 0 {
+		return errors.New("the socket has no mark")
+	}
+	return err
 }
