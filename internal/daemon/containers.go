@@ -20,6 +20,7 @@ import (
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/network/dhcp"
 	"github.com/argon-cluster/argon/internal/network/layout"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file constructs the components that run app instances.
@@ -81,8 +82,11 @@ func (s *server) openHostNetwork(instance *catalogv1.Machine, pid int) error {
 		return errors.New("use the host network: " + s.NoOutboundReason)
 	}
 	// A tenant could take these ports while their owners restart. It would then read the DNS queries of other projects,
-	// or obtain certificates for their hosts.
-	reserved := loopback.Ports{TCP: []uint16{loopback.DNSPort, record.HTTPPort, record.HTTPSPort}, UDP: []uint16{loopback.DNSPort, dhcp.Port, dhcp.Port6}}
+	// obtain certificates for their hosts, or pose as a monitor of a Ceph store that is added later.
+	reserved := loopback.Ports{
+		TCP: append(driver.MonitorPorts(), loopback.DNSPort, record.HTTPPort, record.HTTPSPort),
+		UDP: []uint16{loopback.DNSPort, dhcp.Port, dhcp.Port6},
+	}
 	if instance != nil && record.MayPoseAsHost(instance) {
 		reserved = loopback.Ports{}
 	}

@@ -62,12 +62,13 @@ func TestUnmanagedLANCannotClaimAServer(t *testing.T) {
 	server4, server6, monitor4, monitor6 := "10.7.0.71", "fd07::71", "10.7.0.72", "fd07::72"
 	w.network.Underlay.Addresses = []netip.Addr{netip.MustParseAddr(server4), netip.MustParseAddr(server6)}
 	w.network.Underlay.Storage = []netip.Addr{netip.MustParseAddr(monitor4), netip.MustParseAddr(monitor6)}
+	w.network.Underlay.StorageClients = []netip.Addr{netip.MustParseAddr("10.7.0.73")}
 	w.apply()
 	w.db.Do(func() error { return networktest.End{Name: "eth0", Address: "fd07::3/64"}.Up() })
 	listen(t, w.db, ":80")
 	listen(t, w.machine, ":80")
 	for claimed, free := range map[string]bool{
-		"10.7.0.77": true, "fd07::77": true, server4: false, server6: false, monitor4: false, monitor6: false,
+		"10.7.0.77": true, "fd07::77": true, server4: false, server6: false, monitor4: false, monitor6: false, "10.7.0.73": false,
 	} {
 		peer, length, check := "10.7.0.3", "/24", blocked
 		if strings.Contains(claimed, ":") {

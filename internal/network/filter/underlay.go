@@ -55,7 +55,7 @@ func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 // dropClaims adds rules against the ARP and NDP messages with which a workload would attract the traffic for a server or for an
 // external Ceph cluster. A host in that position can take over Ceph's clients (decision 0131).
 func dropClaims(r rules, u layout.Underlay) error {
-	of4, of6, err := addressSets(r.conn, r.table, "reserved", slices.Concat(u.Addresses, u.Storage))
+	of4, of6, err := addressSets(r.conn, r.table, "reserved", slices.Concat(u.Addresses, u.Storage, u.StorageClients))
 	ndp := join(etherType(ip6), protocol(icmp6))
 	r.add(
 		join(etherType(unix.ETH_P_ARP), arpSenderIP.inSet(of4), spoofed),

@@ -33,7 +33,7 @@ func ChangedBy(list []Network, serverID string, was, is *catalogv1.Machine) bool
 // server's addresses, ports and public key matter, because other servers use them.
 func ChangedByServer(was, is *argonv1.Server) bool {
 	return was.GetAddress() != is.GetAddress() || was.GetDataAddress() != is.GetDataAddress() ||
-		was.GetMainNetworkDown() != is.GetMainNetworkDown() ||
+		was.GetMainNetworkDown() != is.GetMainNetworkDown() || !slices.Equal(clientAddresses(was), clientAddresses(is)) ||
 		record.ServerPorts(was) != record.ServerPorts(is) || was.GetEncryption().GetPublicKey() != is.GetEncryption().GetPublicKey()
 }
 

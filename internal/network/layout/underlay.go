@@ -32,6 +32,8 @@ type Underlay struct {
 	Ports []uint16
 	// Storage holds the sorted addresses of external Ceph clusters. Only bridged networks may reach Ceph's ports there.
 	Storage []netip.Addr `json:",omitempty"`
+	// StorageClients holds all addresses of the servers that can connect to those clusters.
+	StorageClients []netip.Addr `json:",omitempty"`
 }
 
 // UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
@@ -47,6 +49,9 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	for s := range st.Servers.Values() {
 		if s != own && isRerouted(own, s) {
 			u.Rerouted = append(u.Rerouted, fallbackAddress(s))
+		}
+		if len(u.Storage) > 0 {
+			u.StorageClients = append(u.StorageClients, clientAddresses(s)...)
 		}
 		for _, text := range []string{s.GetAddress(), s.GetDataAddress()} {
 			if a := parseAddress(text); a.IsValid() {
@@ -66,6 +71,14 @@ func UnderlayOf(st *catalog.State, serverID string) Underlay {
 	slices.Sort(u.Ports)
 	u.Addresses, u.Ports = slices.Compact(u.Addresses), slices.Compact(u.Ports)
 	return u
+}
+
+// clientAddresses returns the addresses from which a server may connect to Ceph. A confined server has no key for it.
+func clientAddresses(s *argonv1.Server) []netip.Addr {
+	if record.Confined(s) {
+		return nil
+	}
+	return record.HostAddresses(s)
 }
 
 // parseAddress returns the zero address for a host name.

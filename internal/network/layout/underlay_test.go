@@ -18,7 +18,7 @@ func TestUnderlay(t *testing.T) {
 	st := &catalog.State{}
 	st.Servers.Put("a", &argonv1.Server{Address: "192.0.2.1", Roles: record.AllRoles()})
 	st.Servers.Put("b", b)
-	const want = "{192.0.2.1 invalid IP false [] [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 7447 8443] []}"
+	const want = "{192.0.2.1 invalid IP false [] [192.0.2.1 192.0.2.2 2001:db8::2] [7440 7441 7442 7443 7444 7445 7446 7447 8443] [] []}"
 	for _, n := range complete(st, "a", make([]Network, 2)) {
 		if got := fmt.Sprint(n.Underlay); got != want {
 			t.Errorf("got %s, want %s", got, want)
@@ -41,6 +41,19 @@ func TestUnderlayIncludesDeployedCeph(t *testing.T) {
 		if got := UnderlayOf(st, "a").IsClusterPort(netip.MustParseAddrPort(to)); got != want {
 			t.Errorf("IsClusterPort(%s) = %t, want %t", to, got, want)
 		}
+	}
+}
+
+func TestUnderlayIncludesTheClientsOfExternalCeph(t *testing.T) {
+	st, voter := catalog.NewState(), &argonv1.Server{HostAddresses: []string{"10.9.0.1/24"}, Roles: record.AllRoles()}
+	st.Servers.Put("a", voter)
+	st.Servers.Put("b", &argonv1.Server{HostAddresses: []string{"10.9.0.2/24"}, Roles: []argonv1.Role{record.RoleCompute}})
+	st.Stores.Put("big", &catalogv1.Store{Status: &catalogv1.StoreStatus{DaemonAddresses: []string{"10.9.0.7"}}})
+	if got := UnderlayOf(st, "b").StorageClients; fmt.Sprint(got) != "[10.9.0.1]" {
+		t.Errorf("got %v, want the voter's address", got)
+	}
+	if !ChangedByServer(voter, &argonv1.Server{Roles: record.AllRoles()}) {
+		t.Error("a change of the voter's addresses does not update the rules")
 	}
 }
 

@@ -14,7 +14,6 @@ import (
 	"github.com/argon-cluster/argon/internal/network"
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/resource"
-	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/volumes"
 	"github.com/argon-cluster/argon/internal/schedule/appplan"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
@@ -72,11 +71,9 @@ func checkNameFree(st *catalog.State, name string) error {
 // check is cluster-wide, because a published port is opened on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := resource.Object{Kind: "machine", Name: machine}
-	store := driver.Deployed(st)
-	storePorts := store.Ports()
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
-		if a := record.PortAddress(p); a.IsGlobalUnicast() && networks.ServerAddresses(st)[a] == "" {
+		if a := record.PortAddress(p); a.IsGlobalUnicast() && workload.ServerAddresses(st)[a] == "" {
 			return resource.Invalidf("%s: cannot publish port %s on %s: no server has that address", is, word, a)
 		}
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
@@ -85,10 +82,11 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 		if port := p.GetClusterPort(); (port == record.HTTPPort || port == record.HTTPSPort) && !p.GetUdp() && st.Routes.Len() > 0 {
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is used by routes: create a route, or publish another port", is, word)
 		}
-		if !p.GetUdp() && slices.Contains(storePorts, uint16(p.GetClusterPort())) {
-			return resource.Errorf(resource.ReasonInUse,
-				"%s: port %s is reserved for the Ceph daemons of store %s: publish another port",
-				is, word, store.Name())
+		for store := range st.Stores.Values() {
+			if !p.GetUdp() && slices.Contains(driver.ReservedPorts(store), uint16(p.GetClusterPort())) {
+				return resource.Errorf(resource.ReasonInUse,
+					"%s: port %s is reserved for the Ceph daemons of store %s: publish another port", is, word, store.GetMeta().GetName())
+			}
 		}
 		for _, s := range resource.SortedRecords(&st.Servers) {
 			if what := reservedPortUse(s, p); what != "" {

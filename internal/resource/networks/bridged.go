@@ -14,6 +14,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // This file validates bridged networks, which are external networks that are reached through the
@@ -220,7 +221,7 @@ func checkAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, a net
 	if lan == nil {
 		return ipam.Check(p, a)
 	}
-	if owner, ok := infrastructure(st)[a]; ok {
+	if owner, ok := workload.Infrastructure(st)[a]; ok {
 		return fmt.Errorf("%s has the address %s already", owner, a)
 	}
 	for other := range st.FloatingIPs.Values() {

@@ -19,8 +19,7 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/standard"
-	"github.com/argon-cluster/argon/internal/schedule/consoleip"
-	"github.com/argon-cluster/argon/internal/volume/driver"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
 )
 
 // maxVNI is the highest VXLAN network identifier, which has 24 bits (RFC 7348).
@@ -207,7 +206,7 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 			taken, whose = append(taken, p), append(whose, resource.Describe(st, "network", n))
 		}
 	}
-	owners := infrastructure(st)
+	owners := workload.Infrastructure(st)
 	for _, a := range slices.SortedFunc(maps.Keys(owners), netip.Addr.Compare) {
 		taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, owners[a])
 	}
@@ -221,28 +220,26 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	return taken, whose
 }
 
-// infrastructure returns the owners of the addresses of the servers, the console and the daemons of Ceph stores.
-func infrastructure(st *catalog.State) map[netip.Addr]string {
-	owners := map[netip.Addr]string{}
-	for _, a := range driver.ExternalAddresses(st) {
-		owners[a] = "a Ceph store"
-	}
-	maps.Copy(owners, ServerAddresses(st))
-	return owners
-}
-
-// ServerAddresses returns the owners of the addresses of the servers and the console.
-func ServerAddresses(st *catalog.State) map[netip.Addr]string {
-	owners := map[netip.Addr]string{}
-	for s := range st.Servers.Values() {
-		for _, a := range record.HostAddresses(s) {
-			owners[a] = resource.Object{Kind: "server", Name: s.GetMeta().GetName()}.String()
+// UserOf describes the overlay network, workload or floating IP that has an address, or returns "".
+func UserOf(st *catalog.State, a netip.Addr) string {
+	for n := range st.Networks.Values() {
+		id, contains := n.GetMeta().GetId(), func(subnet netip.Prefix) bool { return subnet.Contains(a) }
+		if n.GetSpec().GetBridged() == nil && slices.ContainsFunc(record.Subnets(n), contains) {
+			return resource.Describe(st, "network", n)
+		}
+		for m := range st.MachinesWithAddress(id, a.String()) {
+			return resource.Describe(st, record.Noun(m), m)
+		}
+		for app := range st.AppsWithAddress(id, a.String()) {
+			return resource.Describe(st, record.AppNoun(app), app)
 		}
 	}
-	if a := consoleip.Of(st.Cluster); a.IsValid() {
-		owners[a] = "the console"
+	for f := range st.FloatingIPs.Values() {
+		if slices.Contains(f.GetSpec().GetIps(), a.String()) {
+			return resource.Describe(st, "floating-ip", f)
+		}
 	}
-	return owners
+	return ""
 }
 
 // freeVNI returns the lowest unused VNI.

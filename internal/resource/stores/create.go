@@ -91,19 +91,18 @@ func checkConflicts(st *catalog.State, name string, external *argonv1.CephConnec
 			subject(name), other.GetMeta().GetName())
 	}
 	if external == nil {
-		return checkPortsFree(st, name)
+		return checkPortsFree(st, name, driver.DaemonPorts())
 	}
 	key := external.GetKeySecret()
 	if key != "" && (driver.StoreWithKey(st, key) != nil ||
 		len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return resource.Errorf(resource.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
 	}
-	return nil
+	return checkPortsFree(st, name, driver.MonitorPorts())
 }
 
 // checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
-func checkPortsFree(st *catalog.State, store string) error {
-	reserved := driver.DaemonPorts()
+func checkPortsFree(st *catalog.State, store string, reserved []uint16) error {
 	check := func(noun, name string, spec *argonv1.MachineSpec) error {
 		for _, p := range spec.GetPorts() {
 			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -12,8 +13,12 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
+	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
+	"github.com/argon-cluster/argon/internal/schedule/workload"
+	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 const probeTimeout = time.Minute
@@ -41,6 +46,21 @@ func checkConnection(c *argonv1.CephConnection, key string) error {
 	return nil
 }
 
+// checkMonitors returns an error if a workload could answer in place of a monitor (decision 0131).
+func checkMonitors(ctx context.Context, st *catalog.State, c *argonv1.CephConnection) error {
+	monitors, err := cephcli.ResolveMonitors(ctx, c.GetMonitors())
+	servers := workload.ServerAddresses(st)
+	for _, m := range monitors {
+		if user := networks.UserOf(st, m.Addr()); user != "" {
+			return fmt.Errorf("the monitor's address %s belongs to %s: remove that first", m.Addr(), user)
+		}
+		if servers[m.Addr()] != "" && !slices.Contains(driver.MonitorPorts(), m.Port()) {
+			return fmt.Errorf("workloads could take the monitor's port %d on %s: use Ceph's default port", m.Port(), servers[m.Addr()])
+		}
+	}
+	return err
+}
+
 // testConnection tests access to an external cluster from this server. If key is empty, it uses the stored key.
 func testConnection(ctx context.Context, w standard.Write, s *catalogv1.Store, key string) (found probe.Cluster, err error) {
 	st, name, c := w.State, s.GetMeta().GetName(), s.GetCeph()
@@ -60,6 +80,9 @@ func testConnection(ctx context.Context, w standard.Write, s *catalogv1.Store, k
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+	if err := checkMonitors(ctx, st, c); err != nil {
+		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", subject(name), err)
+	}
 	if found, err = probe.Access(ctx, c, key); err != nil {
 		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: test Ceph from server %s: %w",
 			subject(name), resource.ServerName(st, w.Env.ServerID), err)

@@ -3,6 +3,7 @@ package workload
 import (
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -14,6 +15,8 @@ import (
 	"github.com/argon-cluster/argon/internal/catalog/ipam"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/hypervisor"
+	"github.com/argon-cluster/argon/internal/schedule/consoleip"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // This file assigns default MAC and IP addresses to network interfaces.
@@ -88,13 +91,32 @@ func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *cat
 	if n.GetSpec().GetBridged() == nil {
 		return ipam.Free(p, machineID, taken)
 	}
-	servers := map[netip.Addr]bool{} // A server may have moved into the range since it was configured.
+	owners := Infrastructure(st) // A server or a Ceph daemon may have moved into the range since it was configured.
+	return record.Range(n).Free(machineID, func(a netip.Addr) bool { return taken(a) || owners[a] != "" })
+}
+
+// Infrastructure returns the owners of the addresses of the servers, the console and the daemons of Ceph stores.
+func Infrastructure(st *catalog.State) map[netip.Addr]string {
+	owners := map[netip.Addr]string{}
+	for _, a := range driver.ExternalAddresses(st) {
+		owners[a] = "a Ceph store"
+	}
+	maps.Copy(owners, ServerAddresses(st))
+	return owners
+}
+
+// ServerAddresses returns the owners of the addresses of the servers and the console.
+func ServerAddresses(st *catalog.State) map[netip.Addr]string {
+	owners := map[netip.Addr]string{}
 	for s := range st.Servers.Values() {
 		for _, a := range record.HostAddresses(s) {
-			servers[a] = true
+			owners[a] = "server " + s.GetMeta().GetName()
 		}
 	}
-	return record.Range(n).Free(machineID, func(a netip.Addr) bool { return taken(a) || servers[a] })
+	if a := consoleip.Of(st.Cluster); a.IsValid() {
+		owners[a] = "the console"
+	}
+	return owners
 }
 
 // SharingAddress returns the machines whose NIC in a network lists exactly this address in allowed_ips.

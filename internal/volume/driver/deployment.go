@@ -31,7 +31,7 @@ func (p Deployment) FixedAddress(serverID string) string {
 	return cephrecord.MonitorOn(p.store, serverID).GetAddress()
 }
 
-// Ports returns the TCP ports that are reserved on every server.
+// Ports returns the TCP ports on which the daemons may listen on any server.
 func (p Deployment) Ports() []uint16 {
 	if p.store == nil {
 		return nil
@@ -154,9 +154,22 @@ func StoreWithKey(st *catalog.State, secret string) *catalogv1.Store {
 	return nil
 }
 
+// MonitorPorts returns the default TCP ports of a store's monitors. A workload that answers there can take over
+// the store's clients (decision 0131).
+func MonitorPorts() []uint16 { return []uint16{cephrecord.MonitorPort, cephrecord.LegacyMonitorPort} }
+
+// ReservedPorts returns the TCP ports that workloads may not publish while a store exists. The monitors of an
+// external store may run on the cluster's servers too.
+func ReservedPorts(s *catalogv1.Store) []uint16 {
+	if s.GetDeployment() == nil {
+		return MonitorPorts()
+	}
+	return DaemonPorts()
+}
+
 // DaemonPorts returns every TCP port on which the daemons of a store may listen.
 func DaemonPorts() []uint16 {
-	ports := []uint16{cephrecord.MonitorPort, cephrecord.LegacyMonitorPort}
+	ports := MonitorPorts()
 	for port := uint16(cephrecord.FirstDaemonPort); port <= cephrecord.LastDaemonPort; port++ {
 		ports = append(ports, port)
 	}

@@ -30,8 +30,9 @@ const (
 	// firstUser is the lowest host user ID given to containers. It is above the IDs that package
 	// confine uses for machines. All container ID ranges stay below the IDs that systemd leaves
 	// unassigned (see systemd's UIDS-GIDS.md).
-	firstUser  = 0x7100_0000
-	userRanges = (0x8000_0000 - firstUser) / RangeSize
+	firstUser = 0x7100_0000
+	// userRanges omits the last range below 1<<31, which contains cephmount.ClientGroup.
+	userRanges = (0x8000_0000-firstUser)/RangeSize - 1
 	// reservedRanges is the number of user ID ranges that containers do not get. The lowest 256 belong to package
 	// sandbox, and the next one to Xen's device models (package install).
 	reservedRanges = 257

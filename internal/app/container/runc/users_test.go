@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/argon-cluster/argon/internal/share/cephmount"
 )
 
 // Two containers never get the same range of user IDs, even if they have the same container ID. A
@@ -37,6 +39,12 @@ func TestAllocateUsers(t *testing.T) {
 	defer held.Close()
 	if again.First != first.First {
 		t.Errorf("range started at %#x before release and at %#x after, want the same", first.First, again.First)
+	}
+}
+
+func TestNoContainerGetsTheGroupOfCephClients(t *testing.T) {
+	if last := firstUser + userRanges*RangeSize - 1; last >= cephmount.ClientGroup {
+		t.Errorf("the last range ends at %#x", last)
 	}
 }
 

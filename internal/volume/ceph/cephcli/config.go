@@ -60,7 +60,7 @@ mon_client_hunt_parallel = 5
 // New writes a client configuration that only its owner can read to path, and returns a Client that
 // uses it. The file is replaced atomically, and only if it differs.
 func New(ctx context.Context, path string, c *argonv1.CephConnection, key string) (*Client, error) {
-	monitors, err := resolveMonitors(ctx, c.GetMonitors())
+	monitors, err := ResolveMonitors(ctx, c.GetMonitors())
 	if err != nil {
 		return nil, err
 	}
@@ -85,9 +85,9 @@ const monitorPortV1, monitorPortV2 = 6789, 3300
 // an IPv6 address with and without brackets, any other host, and the port.
 var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+)\]|([0-9a-f]*:[0-9a-f]*:[0-9a-f:]*)|([\w.-]+))(?::(\d+))?(?:/\d+)?`)
 
-// resolveMonitors resolves the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
+// ResolveMonitors resolves the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
 // Version 1 is never used, because it cannot protect the configuration that a monitor sends, which can make a client load code.
-func resolveMonitors(ctx context.Context, monHost string) (list []netip.AddrPort, err error) {
+func ResolveMonitors(ctx context.Context, monHost string) (list []netip.AddrPort, err error) {
 	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
 		port, err := strconv.ParseUint(m[5], 10, 16)
 		switch {

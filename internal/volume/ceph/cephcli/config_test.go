@@ -25,8 +25,8 @@ func TestResolveMonitors(t *testing.T) {
 		"[v2:[fd00::1]:4000,v1:[fd00::1]:4001],fd00::2 [fd00::3]":    "[[fd00::1]:4000 [fd00::2]:3300 [fd00::3]:3300]",
 		"v1:192.0.2.1:4001": "[]",
 	} {
-		if got, err := resolveMonitors(t.Context(), monHost); fmt.Sprint(got) != want || (err == nil) != (len(got) > 0) {
-			t.Errorf("resolveMonitors(%q) = %v, %v, want %s", monHost, got, err, want)
+		if got, err := ResolveMonitors(t.Context(), monHost); fmt.Sprint(got) != want || (err == nil) != (len(got) > 0) {
+			t.Errorf("ResolveMonitors(%q) = %v, %v, want %s", monHost, got, err, want)
 		}
 	}
 }
