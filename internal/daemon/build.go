@@ -179,7 +179,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 	m.replicas = m.disks.Replicas()
 	m.guestPorts = publish.NewGuests(id)
 	m.ports, m.proxy = s.newPorts(m), s.newProxy(m)
-	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, m.ports, s.Log)
+	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, m.ports.EndFlows, s.Log)
 	served := metrics.NewVolumes(m.view.State)
 	usage := s.newMeter(m, served)
 	m.history = &history.Recorder{

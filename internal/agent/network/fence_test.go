@@ -71,7 +71,7 @@ func newFloatingIPFixture(t *testing.T) floatingIPFixture {
 	must(view.Sync(t.Context()))
 
 	gate := new(revisionGate)
-	n := New("a", "192.0.2.1", filepath.Join(t.TempDir(), "key"), view, gate, nil, log)
+	n := New("a", "192.0.2.1", filepath.Join(t.TempDir(), "key"), view, gate, nil, func([]netip.Prefix) {}, log)
 	t.Cleanup(func() {
 		h.Do(func() error { // Run stops the gateway services when it returns.
 			_ = n.Run(t.Context())

@@ -78,13 +78,11 @@ type Reconciler struct {
 	served  []layout.Network
 }
 
-// Ports is the forwarder of published ports. See network.Ports.
-type Ports interface {
-	EndFlows(subnets []netip.Prefix)
-}
-
 // New returns the Reconciler of the server at address. key is the path of its WireGuard private key.
-func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hostnic.NICs, ports Ports, log *slog.Logger) *Reconciler {
+// endFlows ends the UDP flows of published ports; see network.Ports.EndFlows.
+func New(
+	serverID, address, key string, view *catalog.View, gate Gate, nics *hostnic.NICs, endFlows func([]netip.Prefix), log *slog.Logger,
+) *Reconciler {
 	n := &Reconciler{
 		serverID: serverID, view: view, log: log, feed: view.Feed(), nics: nics,
 		services: NewServices(),
@@ -106,7 +104,7 @@ func New(serverID, address, key string, view *catalog.View, gate Gate, nics *hos
 		ServerID: serverID, Address: address, Networks: n.current,
 		Protect: n.protect, Encrypt: encrypts.Reconcile, ForwardFloatingIPs: n.forward, Serve: n.serve, Log: log,
 		Forget: func(subnets []netip.Prefix) error {
-			defer ports.EndFlows(subnets) // By then, the forwarder has read the datagrams that predate the rules.
+			defer endFlows(subnets) // By then, the forwarder has read the datagrams that predate the rules.
 			return filter.ForgetConnections(subnets)
 		},
 		Protected: func() bool {

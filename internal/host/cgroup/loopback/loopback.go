@@ -97,8 +97,8 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 		attachFilters(group, connect, connect))
 }
 
-// markAgain returns a program fragment that marks a socket as it connects. The kernel does not run the program for new sockets
-// on those that it creates on a process's behalf, such as the subflows of MPTCP and the TCP sockets of SMC.
+// markAgain returns a program fragment that marks a socket as it connects. The hook for new sockets misses the sockets that
+// the kernel creates on a process's behalf, such as the subflows of MPTCP and the TCP sockets of SMC.
 func markAgain(mark int32) asm.Instructions {
 	const size = 4
 	return asm.Instructions{

@@ -130,7 +130,7 @@ func TestExemptIgnoresTheStorageGroup(t *testing.T) {
 	}
 }
 
-// A socket whose mark was removed stands for one that the kernel has created.
+// The test removes a socket's mark, to simulate a socket that the kernel has created.
 func TestExemptMarksSocketsAsTheyConnect(t *testing.T) {
 	if got := refusedIfExempt(t, Ports{}, []string{"unmarked 192.0.2.1:9", "unmarked [2001:db8::1]:9"}); len(got) > 0 {
 		t.Errorf("refused: %q", got)
