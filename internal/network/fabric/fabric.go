@@ -54,7 +54,7 @@ type Options struct {
 	// succeeds.
 	Protect func([]layout.Network) error
 	// Forget discards the flows of overlay subnets that are new on this host, because a subnet may have belonged to
-	// another project. It is called after Protect, and no machine is connected unless it succeeds.
+	// another project. It is called after Protect and ForwardFloatingIPs, and no machine is connected unless it succeeds.
 	Forget func([]netip.Prefix) error
 	// Encrypt sets up the WireGuard device (layout.WireGuard) if any network is encrypted. No
 	// encrypted network is created unless it succeeds.
@@ -282,20 +282,22 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 			f.errs.add(n.ID, unencrypted)
 		}
 	}
-	f.errs.add(allNetworksKey, f.protect(networks))
+	f.errs.add(allNetworksKey, f.opts.Protect(networks))
 	f.errs.add(divertKey, f.kernel.syncDivert(networks))
 	if f.errs[allNetworksKey] == nil {
 		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks))
+		f.errs.add(allNetworksKey, f.forgetNewSubnets())
 	}
 }
 
-// protect installs the firewall rules, and then discards the flows that predate them. The caller holds mu.
-func (f *Fabric) protect(networks []layout.Network) error {
-	err := f.opts.Protect(networks)
-	if err == nil && len(f.kernel.newSubnets) > 0 && f.opts.Forget != nil {
-		err = f.opts.Forget(f.kernel.newSubnets)
+// forgetNewSubnets discards the flows that predate the rules for their subnet. The subnets stay new while the rules for floating
+// IPs are outdated. The caller holds mu.
+func (f *Fabric) forgetNewSubnets() error {
+	if len(f.kernel.newSubnets) == 0 || f.opts.Forget == nil {
+		return nil
 	}
-	if err == nil {
+	err := f.opts.Forget(f.kernel.newSubnets)
+	if err == nil && f.errs[floatingIPsKey] == nil {
 		f.kernel.newSubnets = nil
 	}
 	return err

@@ -55,7 +55,15 @@ var subnet = netip.MustParsePrefix("10.7.0.0/24")
 func TestOnlyNewSubnetsAreForgotten(t *testing.T) {
 	s, n := newServer(t, "192.0.2.1"), layout.Network{ID: "n", Number: 1, Subnets: []netip.Prefix{subnet}}
 	var forgotten []netip.Prefix
+	var forwarded []layout.Network
+	s.fabric.opts.ForwardFloatingIPs = func(networks []layout.Network) error {
+		forwarded = networks
+		return nil
+	}
 	s.fabric.opts.Forget = func(subnets []netip.Prefix) error {
+		if len(forwarded) == 0 {
+			t.Error("flows were discarded before the NAT rules covered their subnet")
+		}
 		forgotten = append(forgotten, subnets...)
 		return nil
 	}

@@ -44,7 +44,7 @@ type kernel struct {
 	announced map[netip.Addr]announcement
 	// claimed maps each floating IP whose guest exists on this host to the address's bridge.
 	claimed map[netip.Addr]string
-	// newSubnets holds the subnets that bridges have received since the last call of Options.Forget.
+	// newSubnets holds the subnets whose earlier flows may still exist. See Options.Forget.
 	newSubnets []netip.Prefix
 }
 
