@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
 // This file forwards UDP. Each client address gets its own flow to the machine, similar to a
@@ -42,8 +44,8 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if err != nil || !ok {
 			continue // The error is about an undeliverable reply, which affects only one client.
 		}
-		if from.IP.IsUnspecified() {
-			continue // The source is forged, and replies would go to the loopback address.
+		if from.IP.IsUnspecified() || layout.IsOwnDevice(from.Zone) {
+			continue // Replies would go to the loopback address, or to any later network with the same bridge.
 		}
 		if s, ok := l.flows.Load(from.AddrPort()); ok {
 			s.(*udpFlow).enqueue(buf[:n])

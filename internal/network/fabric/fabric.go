@@ -54,7 +54,7 @@ type Options struct {
 	// succeeds.
 	Protect func([]layout.Network) error
 	// Forget discards the flows of overlay subnets that are new on this host, because a subnet may have belonged to
-	// another project. It is called after Protect and ForwardFloatingIPs, and no machine is connected unless it succeeds.
+	// another project. Their networks are not created unless it succeeds.
 	Forget func([]netip.Prefix) error
 	// Encrypt sets up the WireGuard device (layout.WireGuard) if any network is encrypted. No
 	// encrypted network is created unless it succeeds.
@@ -276,31 +276,50 @@ func (f *Fabric) configure(networks []layout.Network, resync bool) {
 		f.kernel.clearCache()
 	}
 	unencrypted := f.opts.Encrypt(networks)
-	f.errs = f.kernel.reconcile(networks)
+	f.errs = f.reconcileProtected(networks)
 	for _, n := range networks {
 		if n.Encrypted {
 			f.errs.add(n.ID, unencrypted)
 		}
 	}
-	f.errs.add(allNetworksKey, f.opts.Protect(networks))
 	f.errs.add(divertKey, f.kernel.syncDivert(networks))
 	if f.errs[allNetworksKey] == nil {
 		f.errs.add(floatingIPsKey, f.syncFloatingIPs(networks))
-		f.errs.add(allNetworksKey, f.forgetNewSubnets())
 	}
 }
 
-// forgetNewSubnets discards the flows that predate the rules for their subnet. The subnets stay new while the rules for floating
-// IPs are outdated. The caller holds mu.
-func (f *Fabric) forgetNewSubnets() error {
-	if len(f.kernel.newSubnets) == 0 || f.opts.Forget == nil {
+// reconcileProtected applies the networks and their firewall rules. The rules of an overlay precede its devices, and outlast them.
+// The caller holds mu.
+func (f *Fabric) reconcileProtected(networks []layout.Network) networkErrors {
+	present, arriving, err := f.kernel.splitArriving(networks)
+	if err != nil {
+		return networkErrors{allNetworksKey: err}
+	}
+	errs := f.kernel.reconcile(present, arriving...)
+	errs.add(allNetworksKey, f.opts.Protect(networks))
+	if len(arriving) == 0 || errs[allNetworksKey] != nil {
+		return errs
+	}
+	if err := f.forgetFlows(networks, arriving); err != nil {
+		for _, n := range arriving {
+			errs.add(n.ID, fmt.Errorf("network %s: %w", n.Name, err))
+		}
+		return errs
+	}
+	return f.kernel.reconcile(networks)
+}
+
+// forgetFlows discards the flows of the arriving networks' subnets, once the NAT rules cover those too. The caller holds mu.
+func (f *Fabric) forgetFlows(networks, arriving []layout.Network) error {
+	if f.opts.Forget == nil {
 		return nil
 	}
-	err := f.opts.Forget(f.kernel.newSubnets)
-	if err == nil && f.errs[floatingIPsKey] == nil {
-		f.kernel.newSubnets = nil
+	_, _, _ = f.forwardFloatingIPs(networks) // configure reports a failure, which must not keep the networks from this host.
+	var subnets []netip.Prefix
+	for _, n := range arriving {
+		subnets = append(subnets, n.Subnets...)
 	}
-	return err
+	return f.opts.Forget(subnets)
 }
 
 // localView returns a copy of the networks that lists only the machine interfaces on this server.

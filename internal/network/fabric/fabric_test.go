@@ -2,11 +2,13 @@ package fabric
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -51,29 +53,28 @@ func (s *server) apply(networks ...layout.Network) {
 
 var subnet = netip.MustParsePrefix("10.7.0.0/24")
 
-// A restart of the daemon must not end the flows of its networks.
-func TestOnlyNewSubnetsAreForgotten(t *testing.T) {
+// An overlay gets its devices only after its rules, and after the flows of its subnet's earlier owner have ended.
+func TestArrivingOverlayIsProtectedFirst(t *testing.T) {
 	s, n := newServer(t, "192.0.2.1"), layout.Network{ID: "n", Number: 1, Subnets: []netip.Prefix{subnet}}
-	var forgotten []netip.Prefix
-	var forwarded []layout.Network
-	s.fabric.opts.ForwardFloatingIPs = func(networks []layout.Network) error {
-		forwarded = networks
-		return nil
-	}
-	s.fabric.opts.Forget = func(subnets []netip.Prefix) error {
-		if len(forwarded) == 0 {
-			t.Error("flows were discarded before the NAT rules covered their subnet")
+	var steps []string
+	record := func(step string) error {
+		if _, err := netlink.LinkByName(n.Bridge()); err != nil {
+			steps = append(steps, step)
 		}
-		forgotten = append(forgotten, subnets...)
 		return nil
 	}
-	for i, step := range []struct {
-		networks []layout.Network
-		total    int
-	}{{[]layout.Network{n}, 1}, {[]layout.Network{n}, 1}, {nil, 1}, {[]layout.Network{n}, 2}} {
-		s.Do(func() error { return s.fabric.apply(step.networks, true) })
-		if len(forgotten) != step.total {
-			t.Fatalf("step %d: forgot %v, want the subnet %d times", i, forgotten, step.total)
+	s.fabric.opts.Protect = func([]layout.Network) error { return record("protect") }
+	s.fabric.opts.ForwardFloatingIPs = func([]layout.Network) error { return record("forward") }
+	s.fabric.opts.Forget = func(subnets []netip.Prefix) error {
+		steps = append(steps, fmt.Sprint("forget ", subnets))
+		return nil
+	}
+	const arrival = "protect, forward, forget [10.7.0.0/24]"
+	for _, tc := range []struct{ id, want string }{{"n", arrival}, {"n", ""}, {"successor", arrival}} {
+		n.ID, steps = tc.id, nil
+		s.Do(func() error { return s.fabric.apply([]layout.Network{n}, true) })
+		if got := strings.Join(steps, ", "); got != tc.want {
+			t.Errorf("network %s: got the steps %q before the bridge, want %q", tc.id, got, tc.want)
 		}
 	}
 }

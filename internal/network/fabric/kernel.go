@@ -44,8 +44,6 @@ type kernel struct {
 	announced map[netip.Addr]announcement
 	// claimed maps each floating IP whose guest exists on this host to the address's bridge.
 	claimed map[netip.Addr]string
-	// newSubnets holds the subnets whose earlier flows may still exist. See Options.Forget.
-	newSubnets []netip.Prefix
 }
 
 func newKernel(h *netlink.Handle, address, serverID string, guard ingress.Guard) *kernel {
@@ -98,9 +96,34 @@ func (k *kernel) links() (map[string]netlink.Link, error) {
 	return links, nil
 }
 
+// splitArriving separates the overlays that have no bridge yet from the other networks.
+func (k *kernel) splitArriving(networks []layout.Network) (present, arriving []layout.Network, err error) {
+	links, err := k.links()
+	for _, n := range networks {
+		if n.LAN == "" && !isBridgeOf(links[n.Bridge()], n) {
+			arriving = append(arriving, n)
+		} else {
+			present = append(present, n)
+		}
+	}
+	return present, arriving, err
+}
+
+// isBridgeOf reports whether a device exists, and was not created for an earlier network with the same VNI.
+func isBridgeOf(l netlink.Link, n layout.Network) bool {
+	if l == nil {
+		return false
+	}
+	_, id, tagged := strings.Cut(l.Attrs().Alias, idSeparator)
+	return !tagged || id == n.ID // Earlier versions did not record the ID.
+}
+
+// idSeparator precedes the network's ID in the alias of a bridge.
+const idSeparator = ", ID "
+
 // reconcile creates the networks and removes this server's other networks. A failure in one network
-// does not affect the others.
-func (k *kernel) reconcile(networks []layout.Network) networkErrors {
+// does not affect the others. It keeps the WireGuard device if one of the later networks needs it.
+func (k *kernel) reconcile(networks []layout.Network, later ...layout.Network) networkErrors {
 	failed := networkErrors{}
 	links, err := k.links()
 	if err != nil {
@@ -117,6 +140,9 @@ func (k *kernel) reconcile(networks []layout.Network) networkErrors {
 	})
 	maps.DeleteFunc(k.guarded, func(name string, _ int) bool { return links[name] == nil })
 	wanted := devices(networks, k.serverID)
+	if slices.ContainsFunc(later, func(n layout.Network) bool { return n.Encrypted }) {
+		wanted[layout.WireGuard(k.serverID)] = true
+	}
 	for _, n := range networks {
 		for _, m := range n.LocalMembers() {
 			wanted[m.Tap] = true
@@ -226,7 +252,7 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 	if l == nil {
 		b := &netlink.Bridge{LinkAttrs: attributes(n.Bridge(), n), MulticastSnooping: new(false)}
 		b.HardwareAddr = gatewayMAC(n)
-		if err := k.add(b, "network "+n.Name); err != nil {
+		if err := k.add(b, "network "+n.Name+idSeparator+n.ID); err != nil {
 			return nil, err
 		}
 		l = b
@@ -249,11 +275,6 @@ func (k *kernel) bridge(l netlink.Link, n layout.Network) (netlink.Link, error) 
 			if err := k.handle.AddrDel(l, &a); err != nil {
 				return nil, fmt.Errorf("remove address %s: %w", a.IPNet, err)
 			}
-		}
-	}
-	for _, p := range n.Subnets {
-		if !slices.ContainsFunc(has, func(a netlink.Addr) bool { return a.IPNet.String() == gatewayOf(p) }) {
-			k.newSubnets = append(k.newSubnets, p)
 		}
 	}
 	for _, text := range wanted {

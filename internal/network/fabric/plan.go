@@ -83,16 +83,12 @@ func gatewayMAC(n layout.Network) net.HardwareAddr {
 func gateways(n layout.Network) []string {
 	var list []string
 	for _, p := range n.Subnets {
-		list = append(list, gatewayOf(p))
+		list = append(list, fmt.Sprintf("%s/%d", ipam.Gateway(p), p.Bits()))
 		if p.Addr().Is6() {
 			list = append(list, fmt.Sprintf("%s/64", ipam.LinkLocalGateway))
 		}
 	}
 	return list
-}
-
-func gatewayOf(subnet netip.Prefix) string {
-	return netip.PrefixFrom(ipam.Gateway(subnet), subnet.Bits()).String()
 }
 
 // networkErrors holds failures by network ID. Networks without an entry are working.

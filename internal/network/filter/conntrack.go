@@ -164,8 +164,13 @@ func limitAllowedMACs(counts *nftables.Set, limit uint32, n layout.Network, m la
 // ForgetConnections deletes the tracked connections that have an address in the subnets. NAT would otherwise
 // forward the replies to a removed network into the next network that gets its subnet.
 func ForgetConnections(subnets []netip.Prefix) error {
+	h, err := netlink.NewHandle(unix.NETLINK_NETFILTER) // Otherwise each deletion opens a socket.
+	if err != nil {
+		return fmt.Errorf("filter: open conntrack connection: %w", err)
+	}
+	defer h.Close()
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
-		if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, inSubnets(subnets)); err != nil {
+		if _, err := h.ConntrackDeleteFilters(netlink.ConntrackTable, family, inSubnets(subnets)); err != nil {
 			return fmt.Errorf("filter: delete the tracked connections of %v: %w", subnets, err)
 		}
 	}
