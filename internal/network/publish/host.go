@@ -77,26 +77,32 @@ func (Host) ListenConfig() *net.ListenConfig {
 }
 
 // DialerFrom returns a dialer that connects to a guest from a client's address (IP_TRANSPARENT). This
-// server is the guest's gateway, so it can intercept the replies. If the replies would take another
-// path, the dialer uses the gateway's address.
+// server is the guest's gateway, so it can intercept the replies. Without a client, the dialer uses the gateway's address.
 func (Host) DialerFrom(client netip.Addr, guest string, udp bool) *net.Dialer {
-	switch {
-	case !repliesViaGateway(guest, client):
+	to, err := netip.ParseAddrPort(guest)
+	if err != nil || !client.IsValid() || to.Addr().IsLoopback() {
 		return &net.Dialer{}
-	case udp:
-		return &net.Dialer{LocalAddr: &net.UDPAddr{IP: client.AsSlice()}, Control: makeTransparent}
 	}
-	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: client.AsSlice()}, Control: makeTransparent}
+	source := sourceFor(client, to.Addr()).AsSlice()
+	if udp {
+		return &net.Dialer{LocalAddr: &net.UDPAddr{IP: source}, Control: makeTransparent}
+	}
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: source}, Control: makeTransparent}
 }
 
-// repliesViaGateway reports whether a guest would send packets for a client to its gateway.
-func repliesViaGateway(guest string, client netip.Addr) bool {
-	to, err := netip.ParseAddrPort(guest)
-	if err != nil || !client.IsGlobalUnicast() || to.Addr().IsLoopback() || to.Addr().Is4() != client.Is4() {
-		return false
+// sourceFor returns the client's address if a guest can reply to it through its gateway, and otherwise a dummy address
+// (RFC 7600, RFC 9780). It never returns the gateway's address, which firewalls always admit.
+func sourceFor(client, guest netip.Addr) netip.Addr {
+	gateway, _, errGuest := fabric.Route(guest)
+	_, device, errClient := fabric.Route(client)
+	external := errClient == nil && client.IsGlobalUnicast() && !layout.IsOwnDevice(device)
+	switch {
+	case external && errGuest == nil && client != gateway && client.Is4() == guest.Is4():
+		return client
+	case guest.Is4():
+		return netip.MustParseAddr("192.0.0.8")
 	}
-	_, device, err := fabric.Route(client)
-	return err == nil && !layout.IsOwnDevice(device)
+	return netip.MustParseAddr("100:0:0:1::1")
 }
 
 func makeTransparent(_, _ string, c syscall.RawConn) error {

@@ -2,12 +2,31 @@ package publish
 
 import (
 	"errors"
+	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"testing"
 
+	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/networktest"
 )
+
+// Firewalls always admit the gateway.
+func TestNoClientAppearsAsTheGateway(t *testing.T) {
+	server, bridge := networktest.NewHost(t), layout.Network{Number: 1}.Bridge()
+	networktest.Connect(server, networktest.End{Name: bridge, Address: "10.7.0.1/24"}, networktest.NewHost(t), networktest.End{Name: "eth0"})
+	for client, want := range map[string]string{
+		"192.0.2.9": "192.0.2.9:0", "10.7.0.3": "192.0.0.8:0", "10.7.0.1": "192.0.0.8:0", "127.0.0.1": "192.0.0.8:0", "2001:db8::9": "192.0.0.8:0",
+	} {
+		server.Do(func() error {
+			if got := (Host{}).DialerFrom(netip.MustParseAddr(client), "10.7.0.2:80", false).LocalAddr; fmt.Sprint(got) != want {
+				t.Errorf("client %s appears as %v, want %s", client, got, want)
+			}
+			return nil
+		})
+	}
+}
 
 func TestTransparentConnectionsLeaveTheHostItsPorts(t *testing.T) {
 	networktest.NewHost(t).Do(func() error {
