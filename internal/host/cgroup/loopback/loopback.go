@@ -92,8 +92,9 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	}
 	return errors.Join(
 		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, append(refuseWildcardDNS(offsetIPv4), bind...)),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, append(refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), bind...)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, slices.Concat(refuseWildcardDNS(offsetIPv4), refuseForwarded(offsetIPv4), bind)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, slices.Concat(
+			refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), refuseForwarded(offsetIPv6+12, offsetIPv6, offsetIPv6+4), bind)),
 		attachFilters(group, connect, connect))
 }
 
@@ -129,6 +130,22 @@ func refuseWildcardDNS(offsets ...int16) asm.Instructions {
 	code := asm.Instructions{
 		asm.LoadMem(asm.R2, asm.R1, offsetPort, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Half), asm.Xor.Imm(asm.R2, DNSPort),
 	}
+	return append(code, refuseIfZero(offsets)...)
+}
+
+// refuseForwarded returns a program fragment that rejects 127.64.0.0/10, where QEMU listens for the published ports of
+// user-mode NICs (see package network). The IPv4 address is at the first offset, and the words at the others must be zero.
+func refuseForwarded(ipv4 int16, zeros ...int16) asm.Instructions {
+	const prefix, bits = 127<<24 | 64<<16, 10
+	code := asm.Instructions{
+		asm.LoadMem(asm.R2, asm.R1, ipv4, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Word),
+		asm.RSh.Imm(asm.R2, 32-bits), asm.Xor.Imm(asm.R2, prefix>>(32-bits)),
+	}
+	return append(code, refuseIfZero(zeros)...)
+}
+
+// refuseIfZero returns a program fragment that rejects the call if R2 and the words at the offsets are all zero.
+func refuseIfZero(offsets []int16) (code asm.Instructions) {
 	for _, at := range offsets {
 		code = append(code, asm.LoadMem(asm.R3, asm.R1, at, asm.Word), asm.Or.Reg(asm.R2, asm.R3))
 	}

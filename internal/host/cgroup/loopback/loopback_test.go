@@ -137,6 +137,14 @@ func TestExemptMarksSocketsAsTheyConnect(t *testing.T) {
 	}
 }
 
+func TestExemptReservesTheAddressesOfUserModeNICs(t *testing.T) {
+	want := []string{"bind 127.64.0.1:9", "bind 127.127.255.1:9", "bind [::ffff:127.64.0.1]:9"}
+	dials := append([]string{"bind 127.0.0.1:9", "bind 127.128.0.1:9", "bind [::1]:9", "bind 0.0.0.0:9"}, want...)
+	if got := refusedIfExempt(t, Ports{}, dials); !slices.Equal(got, want) {
+		t.Errorf("refused: %q", got)
+	}
+}
+
 // refusedIfExempt is like refused, for a cgroup to which Exempt applies.
 func refusedIfExempt(t *testing.T, ports Ports, dials []string) []string {
 	tree := open(t)
@@ -269,10 +277,12 @@ func try(kind, address string) error {
 			return err
 		}
 	}
-	if kind == "sendto" {
+	switch kind {
+	case "bind":
+		return unix.Bind(fd, to)
+	case "sendto":
 		return unix.Sendto(fd, []byte("x"), 0, to)
-	}
-	if kind == "unmarked" {
+	case "unmarked":
 		return connectUnmarked(fd, to)
 	}
 	return unix.Connect(fd, to)
