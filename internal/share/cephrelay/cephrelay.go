@@ -48,7 +48,7 @@ func Listen(monitors []netip.AddrPort, host *os.File) (*Relay, error) {
 	for _, m := range monitors {
 		ports = append(ports, firewall.PortRange{First: m.Port(), Last: m.Port()})
 	}
-	if err := errors.Join(addFallbackRoute(loopback.BitLen()), firewall.Redirect(ports, at)); err != nil {
+	if err := errors.Join(addFallbackRoute(loopback.BitLen()), firewall.OnlyNFS(), firewall.Redirect(ports, at)); err != nil {
 		return nil, fmt.Errorf("intercept connections to Ceph: %w", err)
 	}
 	l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))

@@ -27,7 +27,7 @@ import (
 // are stateless, so they also cut the connections of a client that has lost its access.
 func Admit(clients []share.Client) error {
 	rules := [][]expr.Any{
-		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK)), accept()},
+		{&expr.Meta{Key: expr.MetaKeyIIFTYPE, Register: 1}, equals(loopbackType()), accept()},
 		dropIPv6Fragments(),
 		append(toNFS(), transport(sourcePort), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: port(capability.FirstUnprivilegedPort)}, reset()),
 	}
@@ -47,9 +47,26 @@ func Admit(clients []share.Client) error {
 func RestrictToRoot(netns int) error {
 	rule := append(toNFS(),
 		transport(sourcePort), &expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: port(capability.FirstUnprivilegedPort)},
-		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
+		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1}, differs(make([]byte, 4)),
 		reset())
 	return replace("argon_share", filterChain(nftables.ChainHookOutput), [][]expr.Any{rule}, nftables.WithNetNSFd(netns))
+}
+
+// OnlyNFS drops all TCP traffic of the caller's network namespace, except on loopback and on its NFS port. Redirect is not enough to
+// keep a connection off the network, because a peer can create a tracked connection without NAT for the same ports beforehand.
+func OnlyNFS() error {
+	dropOthers := func(table string, hook *nftables.ChainHook, device expr.MetaKey, ownPort uint32) error {
+		chain := filterChain(hook)
+		chain.Priority = nftables.ChainPriorityRaw // This precedes connection tracking.
+		return replace(table, chain, [][]expr.Any{{
+			&expr.Meta{Key: device, Register: 1}, differs(loopbackType()),
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{unix.IPPROTO_TCP}),
+			transport(ownPort), differs(port(share.Port)), &expr.Verdict{Kind: expr.VerdictDrop},
+		}})
+	}
+	return errors.Join(
+		dropOthers("argon_received", nftables.ChainHookPrerouting, expr.MetaKeyIIFTYPE, destinationPort),
+		dropOthers("argon_sent", nftables.ChainHookPostrouting, expr.MetaKeyOIFTYPE, sourcePort))
 }
 
 // PortRange is an inclusive range of TCP ports.
@@ -144,7 +161,9 @@ func transport(offset uint32) expr.Any {
 	return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2}
 }
 
-func port(n uint16) []byte        { return binary.BigEndian.AppendUint16(nil, n) }
-func equals(data []byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data} }
-func accept() expr.Any            { return &expr.Verdict{Kind: expr.VerdictAccept} }
-func reset() expr.Any             { return &expr.Reject{Type: unix.NFT_REJECT_TCP_RST} }
+func port(n uint16) []byte         { return binary.BigEndian.AppendUint16(nil, n) }
+func equals(data []byte) expr.Any  { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data} }
+func differs(data []byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: data} }
+func loopbackType() []byte         { return binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_LOOPBACK) }
+func accept() expr.Any             { return &expr.Verdict{Kind: expr.VerdictAccept} }
+func reset() expr.Any              { return &expr.Reject{Type: unix.NFT_REJECT_TCP_RST} }

@@ -32,3 +32,35 @@ func TestAdmitDropsIPv6Fragments(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyNFS(t *testing.T) {
+	server, peer := networktest.NewHost(t), networktest.NewHost(t)
+	networktest.Connect(server, networktest.End{Name: "eth0", Address: "10.7.0.1/24"},
+		peer, networktest.End{Name: "eth0", Address: "10.7.0.2/24"})
+	server.Do(OnlyNFS)
+	for _, tc := range []struct {
+		from, to *networktest.Host
+		address  string
+		connects bool
+	}{
+		{peer, server, "10.7.0.1:2049", true},
+		{server, server, "127.0.0.1:2048", true},
+		{peer, server, "10.7.0.1:40000", false},
+		{server, peer, "10.7.0.2:3300", false},
+	} {
+		var ln net.Listener
+		tc.to.Do(func() (err error) { ln, err = net.Listen("tcp", tc.address); return err })
+		timeout := map[bool]time.Duration{true: time.Minute, false: 300 * time.Millisecond}[tc.connects]
+		err := tc.from.Try(func() error {
+			conn, err := net.DialTimeout("tcp", tc.address, timeout)
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		})
+		if (err == nil) != tc.connects {
+			t.Errorf("connect to %s: %v", tc.address, err)
+		}
+		_ = ln.Close()
+	}
+}
