@@ -155,7 +155,11 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	}
 	c.fails("store set big"+wrong, "the key is wrong")
 	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
-	c.succeeds("store set big"+admin, "external")
+	const added = "127.253.0.2"
+	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+","+added+admin, "external")
+	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, added) {
+		t.Errorf("addresses after a change of the monitors: got %v, want %s", got, added)
+	}
 	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
 	c.succeeds("store rm big", "")
 }
