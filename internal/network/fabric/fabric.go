@@ -314,7 +314,7 @@ func (f *Fabric) forgetFlows(networks, arriving []layout.Network) error {
 	if f.opts.Forget == nil {
 		return nil
 	}
-	_, _, _ = f.forwardFloatingIPs(networks) // configure reports a failure, which must not keep the networks from this host.
+	_, _, _ = f.forwardFloatingIPs(networks) // A failure must not block the networks. configure tries again, and reports it.
 	var subnets []netip.Prefix
 	for _, n := range arriving {
 		subnets = append(subnets, n.Subnets...)

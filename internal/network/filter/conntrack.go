@@ -181,7 +181,7 @@ func ForgetConnections(subnets []netip.Prefix) error {
 type inSubnets []netip.Prefix
 
 func (s inSubnets) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	// These are the two real endpoints. The destinations differ from them only by NAT.
+	// The source of each direction is a real endpoint, even with NAT.
 	return s.contain(flow.Forward.SrcIP) || s.contain(flow.Reverse.SrcIP)
 }
 

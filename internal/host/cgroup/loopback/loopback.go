@@ -69,8 +69,8 @@ func Block(d cgroup.Dirs, ports Ports) error {
 // Exempt overrides Block for one v2 cgroup, whose container uses the host's network. Its processes may connect to
 // loopback addresses, and may bind privileged ports, which the capabilities of a user namespace do not allow. They can
 // neither connect to nor bind the given ports, on any host, and cannot bind the DNS port on all addresses, because the
-// gateways need it. They can connect to the reserved ports, but not bind them. Their sockets get a mark (SO_MARK) for the
-// packet filter. Exempt requires Linux 5.12.
+// gateways need it. They can connect to the reserved ports and to 127.64.0.0/10, but not bind them. Their sockets get a mark
+// (SO_MARK) for the packet filter. Exempt requires Linux 5.12.
 func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	group, err := os.Open(dir)
 	if err != nil {
