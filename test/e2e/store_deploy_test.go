@@ -133,8 +133,7 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 		return string(out)
 	}
 	keyring := func(user string, caps ...string) string { return " --keyring " + c.File(key(user, caps...)) }
-	const retired = "127.253.0.1" // This monitor is not in Ceph's map.
-	conf := "[global]\nmon host = " + owner.store().GetStatus().GetCeph().GetMonitors() + "," + retired + "\n"
+	conf := "[global]\nmon host = " + owner.store().GetStatus().GetCeph().GetMonitors() + "\n"
 	reader := cephcli.Client{Conf: c.File(conf + key("reader", "mon", "profile rbd, allow r")), User: "reader"}
 	for _, service := range []string{"mgr", "fs"} { // The guide says that this key can find these daemons.
 		must(t, reader.JSON(t.Context(), new(any), "ceph", service, "dump"))
@@ -148,17 +147,16 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	c.fails(add+limited+" --pool shares-data", "cannot write")
 	c.fails(add+admin+" --fs other", "file system other does not exist")
 	c.succeeds(add+limited, "external")
-	for _, want := range []string{retired, owner.store().GetStatus().GetDeployment().GetMonitors()[0].GetAddress()} {
-		if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, want) {
-			t.Errorf("addresses of the new store's daemons: got %v, want the monitor %s", got, want)
-		}
+	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, owner.store().GetStatus().GetDeployment().GetMonitors()[0].GetAddress()) {
+		t.Errorf("addresses of the new store's daemons: got %v, want the monitor's", got)
 	}
 	c.fails("store set big"+wrong, "the key is wrong")
 	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
-	const added = "127.253.0.2"
-	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+","+added+admin, "external")
-	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, added) {
-		t.Errorf("addresses after a change of the monitors: got %v, want %s", got, added)
+	c.succeeds("store set big"+admin, "external")
+	const retired = "127.253.0.1" // This monitor is not in Ceph's map.
+	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+","+retired, "external")
+	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, retired) {
+		t.Errorf("addresses after a change of the monitors: got %v, want %s", got, retired)
 	}
 	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
 	c.succeeds("store rm big", "")

@@ -71,7 +71,7 @@ func connectionError(c *cephcli.Client, err error) error {
 	case errors.Is(err, syscall.EACCES):
 		return fmt.Errorf("the monitors denied access to client.%s; the key is wrong or lacks capabilities", c.User)
 	case errors.Is(err, context.DeadlineExceeded), strings.Contains(err.Error(), "timed out"):
-		return errors.New("the monitors are unreachable or have no quorum")
+		return errors.New("the monitors are unreachable or have no quorum, or one is down and the others reject the key")
 	}
 	return err
 }
