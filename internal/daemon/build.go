@@ -177,7 +177,7 @@ func (s *server) build(ctx context.Context) (m *components, err error) {
 		return nil, err
 	}
 	m.replicas = m.disks.Replicas()
-	m.guestPorts = publish.NewGuests(id)
+	m.guestPorts = publish.NewGuests(id, func(id string) *catalogv1.Machine { return m.view.State().Machines.Get(id) })
 	m.ports, m.proxy = s.newPorts(m), s.newProxy(m)
 	m.networks = agentnetwork.New(id, s.enrollment.Address(), s.paths.wireguardKey(), m.view, m.gate, s.nics, m.ports.EndFlows, s.Log)
 	served := metrics.NewVolumes(m.view.State)

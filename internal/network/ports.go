@@ -94,6 +94,8 @@ type Ports struct {
 	rates               rates
 	// newFlows maps a project to the *rate.Limiter for flowsPerSecond.
 	newFlows sync.Map
+	// flowEnds has a *flowEnd as a key for each end of each UDP flow.
+	flowEnds sync.Map
 	// addresses holds the host's addresses. Only Run uses it.
 	addresses []netip.Addr
 	// targets holds what the publications say of each guest's port.
@@ -214,8 +216,6 @@ type listener struct {
 	reportedBusy bool      // whether Options.Busy was called with an error
 	cancel       context.CancelFunc
 	done         sync.WaitGroup
-	// flows maps a UDP client's netip.AddrPort to its *udpFlow. Any goroutine may use it.
-	flows sync.Map
 
 	// pub is any one of the publications in pubs. It is used in messages.
 	pub Publication
@@ -470,7 +470,7 @@ func (p *Ports) serveTunnel(ctx context.Context, conn net.Conn) error {
 	p.countTunnel(conn)
 	tolerateOutages(conn, guest)
 	if r.UDP {
-		splicePackets(ctx, packetsOf(conn), packetsOf(guest))
+		p.spliceFlow(ctx, packetsOf(conn), guest)
 	} else {
 		splice.Join(ctx, conn, guest)
 	}

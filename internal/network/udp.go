@@ -34,6 +34,7 @@ const (
 
 // servePackets forwards the datagrams that arrive on a published port until the port is closed.
 func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
+	var flows sync.Map // It maps a client's netip.AddrPort to its *udpFlow.
 	buf := make([]byte, maxDatagram)
 	for {
 		n, address, err := conn.ReadFrom(buf)
@@ -47,36 +48,57 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if from.IP.IsUnspecified() || layout.IsOwnDevice(from.Zone) {
 			continue // Replies would go to the loopback address, or to any later network with the same bridge.
 		}
-		if s, ok := l.flows.Load(from.AddrPort()); ok {
+		if s, ok := flows.Load(from.AddrPort()); ok {
 			s.(*udpFlow).enqueue(buf[:n])
 		} else if l.allowFlow() {
 			ctx, release := l.admit(ctx, from)
-			ctx, end := context.WithCancel(ctx)
-			s := &udpFlow{conn: conn, address: from, end: end, queue: make(chan []byte, flowQueueLen)}
+			ctx, end := l.ports.untilEnded(ctx, from)
+			s := &udpFlow{conn: conn, address: from, queue: make(chan []byte, flowQueueLen)}
 			s.enqueue(buf[:n])
-			l.flows.Store(from.AddrPort(), s)
+			flows.Store(from.AddrPort(), s)
 			l.done.Go(func() {
 				defer release()
-				defer l.flows.Delete(from.AddrPort())
+				defer end()
+				defer flows.Delete(from.AddrPort())
 				l.serveFlow(ctx, s)
 			})
 		}
 	}
 }
 
-// EndFlows ends the UDP flows whose clients are in the subnets. A backend can keep a flow alive for as long as it
-// likes, so it would otherwise reach the next owner of its client's address.
+// EndFlows ends the UDP flows whose client or backend is in the subnets. The other end can keep a flow alive for as long
+// as it likes, so it would otherwise reach the next owner of that address.
 func (p *Ports) EndFlows(subnets []netip.Prefix) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, l := range p.listeners {
-		for client, s := range l.flows.Range {
-			address := client.(netip.AddrPort).Addr().Unmap()
-			if slices.ContainsFunc(subnets, func(subnet netip.Prefix) bool { return subnet.Contains(address) }) {
-				s.(*udpFlow).end()
-			}
+	for key := range p.flowEnds.Range {
+		end := key.(*flowEnd)
+		if slices.ContainsFunc(subnets, func(subnet netip.Prefix) bool { return subnet.Contains(end.address) }) {
+			end.cancel()
 		}
 	}
+}
+
+// flowEnd is the client or the backend of a flow.
+type flowEnd struct {
+	address netip.Addr
+	cancel  context.CancelFunc
+}
+
+// untilEnded returns a context that EndFlows cancels for a peer's subnet. The caller must call release.
+func (p *Ports) untilEnded(ctx context.Context, peer net.Addr) (_ context.Context, release func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	end := &flowEnd{addressOf(peer), cancel}
+	p.flowEnds.Store(end, nil)
+	return ctx, func() {
+		cancel()
+		p.flowEnds.Delete(end)
+	}
+}
+
+// spliceFlow is like splicePackets, and also ends with the guest's subnet.
+func (p *Ports) spliceFlow(ctx context.Context, client packetConn, guest net.Conn) {
+	ctx, release := p.untilEnded(ctx, guest.RemoteAddr())
+	defer release()
+	splicePackets(ctx, client, packetsOf(guest))
 }
 
 // serveFlow forwards a flow until it ends.
@@ -86,14 +108,14 @@ func (l *listener) serveFlow(ctx context.Context, s *udpFlow) {
 		return
 	}
 	defer end()
-	splicePackets(ctx, &flowConn{udpFlow: s, ctx: ctx}, packetsOf(guest))
+	ctx, cancel := context.WithCancel(ctx)
+	l.ports.spliceFlow(ctx, &flowConn{udpFlow: s, ctx: ctx, cancel: cancel}, guest)
 }
 
 // udpFlow is the state of one external client of a published port.
 type udpFlow struct {
 	conn    net.PacketConn
 	address net.Addr
-	end     context.CancelFunc
 	queue   chan []byte
 	// queuedBytes is the size of the datagrams in queue.
 	queuedBytes atomic.Int64
@@ -125,11 +147,12 @@ func packetsOf(conn net.Conn) packetConn {
 // flowConn is the client's end of a flow.
 type flowConn struct {
 	*udpFlow
-	ctx context.Context
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
 func (r *flowConn) Close() error {
-	r.end()
+	r.cancel()
 	return nil
 }
 

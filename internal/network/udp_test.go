@@ -81,20 +81,40 @@ func TestFlowsToUnsafeClientsEnd(t *testing.T) {
 			return nil, ctx.Err()
 		}})
 		l := &listener{ports: p, pubs: []Publication{{ServerID: "b"}}}
-		p.listeners[portKey{}] = l
 		l.servePackets(t.Context(), &flowSource{clients: []string{"10.7.0.2:1", "[::ffff:10.7.0.3]:1", "10.8.0.2:1", "[::]:1", "[fe80::2%argonb1]:1"}})
 		p.EndFlows([]netip.Prefix{netip.MustParsePrefix("10.7.0.0/24")})
 		synctest.Wait()
 		var left []any
-		for client := range l.flows.Range {
-			left = append(left, client)
+		for end := range p.flowEnds.Range {
+			left = append(left, end.(*flowEnd).address)
 		}
-		if fmt.Sprint(left) != "[10.8.0.2:1]" {
+		if fmt.Sprint(left) != "[10.8.0.2]" {
 			t.Errorf("got the flows %v", left)
 		}
 		l.done.Wait()
 	})
 }
+
+func TestFlowEndsWithItsBackendsSubnet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, ended := NewPorts(Options{}), false
+		client, guest := net.Pipe()
+		go func() {
+			p.spliceFlow(t.Context(), packetsOf(client), backendConn{guest})
+			ended = true
+		}()
+		synctest.Wait()
+		p.EndFlows([]netip.Prefix{netip.MustParsePrefix("10.7.0.0/24")})
+		if synctest.Wait(); !ended {
+			t.Error("the flow has not ended")
+		}
+	})
+}
+
+// backendConn is a connection to a guest at 10.7.0.2.
+type backendConn struct{ net.Conn }
+
+func (backendConn) RemoteAddr() net.Addr { return &net.UDPAddr{IP: net.IPv4(10, 7, 0, 2)} }
 
 // More ports must not give a project more flows.
 func TestNewFlowsAreLimitedForEachProject(t *testing.T) {

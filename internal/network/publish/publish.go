@@ -26,14 +26,15 @@ import (
 // guests, and the port forwarder looks them up. It is safe for concurrent use.
 type Guests struct {
 	serverID string
+	machine  func(id string) *catalogv1.Machine
 
 	mu     sync.Mutex
 	guests map[string]map[network.Target]string // local address by guest ID and target
 }
 
-// NewGuests returns an empty Guests for a server.
-func NewGuests(serverID string) *Guests {
-	return &Guests{serverID: serverID, guests: map[string]map[network.Target]string{}}
+// NewGuests returns an empty Guests for a server. machine returns the current record of a machine, or nil.
+func NewGuests(serverID string, machine func(id string) *catalogv1.Machine) *Guests {
+	return &Guests{serverID: serverID, machine: machine, guests: map[string]map[network.Target]string{}}
 }
 
 // Open registers a guest's published ports, and returns the local ports that its hypervisor must
@@ -90,11 +91,23 @@ func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, targets := range g.guests {
-		if address := targets[t]; address != "" {
+		if address := targets[t]; g.owns(t, address) {
 			return address, true
 		}
 	}
 	return "", false
+}
+
+// owns reports whether a local address still belongs to a target's machine. A guest can outlive its NIC, and the
+// network's subnet can then pass to another project.
+func (g *Guests) owns(t network.Target, address string) bool {
+	at, err := netip.ParseAddrPort(address)
+	if err != nil || at.Addr().IsLoopback() {
+		return err == nil
+	}
+	return slices.ContainsFunc(g.machine(t.MachineID).GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
+		return slices.Contains(nic.GetAddresses(), at.Addr().String())
+	})
 }
 
 // Backend is the local address of a guest's port.
@@ -109,7 +122,9 @@ func (g *Guests) Backends() (list []Backend) {
 	defer g.mu.Unlock()
 	for _, targets := range g.guests {
 		for target, address := range targets {
-			list = append(list, Backend{target, address})
+			if g.owns(target, address) {
+				list = append(list, Backend{target, address})
+			}
 		}
 	}
 	slices.SortFunc(list, func(a, b Backend) int {

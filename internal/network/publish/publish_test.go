@@ -17,7 +17,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestGuests(t *testing.T) {
-	g := NewGuests("S")
+	g := NewGuests("S", nil)
 	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{
 		{ClusterPort: 8080, GuestPort: 80}, {ClusterPort: 8081, GuestPort: 80}, {ClusterPort: 22, GuestPort: 22},
 	}}}
@@ -31,7 +31,7 @@ func TestGuests(t *testing.T) {
 	if !ok || address != at.String() || first[0].GuestPort != 80 {
 		t.Errorf("Lookup of port 80 = %q; opened ports: %v", address, first)
 	}
-	again, err := NewGuests("S").Open(t.Context(), m, "M-1")
+	again, err := NewGuests("S", nil).Open(t.Context(), m, "M-1")
 	if err != nil || again[0] != first[0] || again[1] != first[1] {
 		t.Errorf("after a restart: %v, %v", again, err)
 	}
@@ -81,14 +81,18 @@ func TestClosed(t *testing.T) {
 
 // A machine with its own address is reached directly, not through its hypervisor.
 func TestGuestInNetwork(t *testing.T) {
-	g := NewGuests("S")
 	m := &catalogv1.Machine{Meta: &argonv1.Meta{Id: "M"}, Spec: &argonv1.MachineSpec{
 		Ports:    []*argonv1.PublishedPort{{ClusterPort: 8080, GuestPort: 80}},
 		Networks: []*argonv1.NetworkInterface{{NetworkId: "N", Addresses: []string{"10.7.0.2"}}},
 	}}
+	g := NewGuests("S", func(string) *catalogv1.Machine { return m })
 	ports, err := g.Open(t.Context(), m, "M-1")
 	address, ok := g.Lookup(network.Target{MachineID: "M", GuestPort: 80})
 	if err != nil || len(ports) != 0 || !ok || address != "10.7.0.2:80" {
 		t.Errorf("got address %s, hypervisor ports %v, err = %v", address, ports, err)
+	}
+	m.Spec.Networks[0].Addresses = []string{"10.8.0.2"}
+	if address, ok := g.Lookup(network.Target{MachineID: "M", GuestPort: 80}); ok || len(g.Backends()) > 0 {
+		t.Errorf("after the machine has lost its address: got %q and the backends %v", address, g.Backends())
 	}
 }
