@@ -41,7 +41,7 @@ func (c *Clients) Client(ctx context.Context, name string) (*cephcli.Client, err
 	if err != nil {
 		return nil, err
 	}
-	return cephcli.New(ctx, filepath.Join(c.dir, name+".conf"), store.GetCeph(), key)
+	return cephcli.New(filepath.Join(c.dir, name+".conf"), store.GetCeph(), key)
 }
 
 // Key returns a store's CephX key.

@@ -1,6 +1,7 @@
 package stores
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,8 +48,8 @@ func checkConnection(c *argonv1.CephConnection, key string) error {
 }
 
 // checkMonitors returns an error if a workload could answer in place of a monitor (decision 0131).
-func checkMonitors(ctx context.Context, st *catalog.State, c *argonv1.CephConnection) error {
-	monitors, err := cephcli.ResolveMonitors(ctx, c.GetMonitors())
+func checkMonitors(st *catalog.State, c *argonv1.CephConnection) error {
+	monitors, err := cephcli.ParseMonitors(c.GetMonitors())
 	servers := workload.ServerAddresses(st)
 	for _, m := range monitors {
 		if user := networks.UserOf(st, m.Addr()); user != "" {
@@ -75,14 +76,11 @@ func testConnection(ctx context.Context, w standard.Write, s *catalogv1.Store, k
 		}
 		key = string(value)
 	}
-	if err := checkConnection(c, key); err != nil {
+	if err := cmp.Or(checkConnection(c, key), checkMonitors(st, c)); err != nil {
 		return found, resource.Invalidf("%s: %w", subject(name), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := checkMonitors(ctx, st, c); err != nil {
-		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: %w", subject(name), err)
-	}
 	if found, err = probe.Access(ctx, c, key); err != nil {
 		return found, resource.Errorf(resource.ReasonUnsuitable, "%s: test Ceph from server %s: %w",
 			subject(name), resource.ServerName(st, w.Env.ServerID), err)

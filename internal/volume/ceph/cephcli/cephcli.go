@@ -32,7 +32,7 @@ type Client struct {
 	Conf string
 	// FSID identifies the cluster.
 	FSID string
-	// Monitors holds the monitors' resolved addresses.
+	// Monitors holds the monitors' addresses.
 	Monitors []netip.AddrPort
 	// User is the CephX user, without the prefix "client.".
 	User string

@@ -2,10 +2,8 @@ package cephcli
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -59,8 +57,8 @@ mon_client_hunt_parallel = 5
 
 // New writes a client configuration that only its owner can read to path, and returns a Client that
 // uses it. The file is replaced atomically, and only if it differs.
-func New(ctx context.Context, path string, c *argonv1.CephConnection, key string) (*Client, error) {
-	monitors, err := ResolveMonitors(ctx, c.GetMonitors())
+func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
+	monitors, err := ParseMonitors(c.GetMonitors())
 	if err != nil {
 		return nil, err
 	}
@@ -85,9 +83,10 @@ const monitorPortV1, monitorPortV2 = 6789, 3300
 // an IPv6 address with and without brackets, any other host, and the port.
 var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+)\]|([0-9a-f]*:[0-9a-f]*:[0-9a-f:]*)|([\w.-]+))(?::(\d+))?(?:/\d+)?`)
 
-// ResolveMonitors resolves the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
+// ParseMonitors converts the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
 // Version 1 is never used, because it cannot protect the configuration that a monitor sends, which can make a client load code.
-func ResolveMonitors(ctx context.Context, monHost string) (list []netip.AddrPort, err error) {
+// For the same reason, host names are invalid: whoever answers DNS queries could name an impostor (decision 0131).
+func ParseMonitors(monHost string) (list []netip.AddrPort, err error) {
 	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
 		port, err := strconv.ParseUint(m[5], 10, 16)
 		switch {
@@ -96,16 +95,15 @@ func ResolveMonitors(ctx context.Context, monHost string) (list []netip.AddrPort
 		case m[1] == "v1:":
 			continue
 		}
-		addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", m[2]+m[3]+m[4]) // the other monitors suffice
-		for _, a := range addresses {
-			if at := netip.AddrPortFrom(a.Unmap(), uint16(port)); !slices.Contains(list, at) {
-				list = append(list, at)
-			}
+		a, err := netip.ParseAddr(m[2] + m[3] + m[4])
+		if err != nil {
+			return nil, fmt.Errorf("invalid monitor %q (want an IP address, because DNS can be forged)", m[0])
 		}
+		list = append(list, netip.AddrPortFrom(a.Unmap(), uint16(port)))
 	}
 	if len(list) == 0 {
 		return nil, fmt.Errorf("no monitor in %q has an address for Ceph's protocol version 2", monHost)
 	}
 	slices.SortFunc(list, netip.AddrPort.Compare)
-	return list, nil
+	return slices.Compact(list), nil
 }

@@ -56,7 +56,7 @@ func checkKeys(t *testing.T, cluster *cephtest.Cluster, v Subvolume) {
 		check(t, err)
 		connection := proto.CloneOf(cluster.Connection)
 		connection.User = User(v.ShareID, readOnly)
-		client, err := cephcli.New(t.Context(), filepath.Join(t.TempDir(), "conf"), connection, key)
+		client, err := cephcli.New(filepath.Join(t.TempDir(), "conf"), connection, key)
 		check(t, err)
 		for namespace, allowed := range map[string]bool{info.Namespace: !readOnly, "other": false} {
 			_, err := client.Run(t.Context(), "rados", "--pool", info.Pool, "--namespace", namespace, "truncate", "object", "1")

@@ -58,7 +58,7 @@ func StartCluster(t testing.TB) *Cluster {
 	connection := &argonv1.CephConnection{
 		Fsid: node.FSID, Monitors: node.Monitors, User: deploy.User, Pool: deploy.Pool, FileSystem: deploy.FileSystem,
 	}
-	client, err := cephcli.New(ctx, filepath.Join(node.Dir, "client.conf"), connection, key)
+	client, err := cephcli.New(filepath.Join(node.Dir, "client.conf"), connection, key)
 	check(t, err)
 
 	check(t, node.Bootstrap(ctx, "a", key))

@@ -40,7 +40,7 @@ func Access(ctx context.Context, to *argonv1.CephConnection, key string) (cluste
 	defer os.RemoveAll(dir)
 	anyCluster := proto.CloneOf(to)
 	anyCluster.Fsid = uuid.Nil.String()
-	c, err := cephcli.New(ctx, filepath.Join(dir, "ceph.conf"), anyCluster, key)
+	c, err := cephcli.New(filepath.Join(dir, "ceph.conf"), anyCluster, key)
 	if err != nil {
 		return Cluster{}, err
 	}
