@@ -85,7 +85,7 @@ var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+
 
 // ParseMonitors converts the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
 // Version 1 is never used, because it cannot protect the configuration that a monitor sends, which can make a client load code.
-// For the same reason, host names are invalid: whoever answers DNS queries could name an impostor (decision 0131).
+// For the same reason, host names are invalid: a forged DNS reply could name an impostor (decision 0131).
 func ParseMonitors(monHost string) (list []netip.AddrPort, err error) {
 	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
 		port, err := strconv.ParseUint(m[5], 10, 16)
