@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 )
 
 func owner(about fs.FileInfo) uint32 { return about.Sys().(*syscall.Stat_t).Uid }
@@ -219,6 +220,7 @@ func TestCallsToAStalledShimCanBeCanceled(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Kill(c.PID(), unix.SIGCONT)
+	eventually(t, "the shim has stopped", func() bool { return procstat.Stopped(c.PID()) })
 	for name, call := range map[string]func(context.Context) error{
 		"attach":  func(ctx context.Context) error { _, err := c.Exec(ctx, container.ExecOptions{}); return err },
 		"console": func(ctx context.Context) error { _, err := c.Attach(ctx); return err },

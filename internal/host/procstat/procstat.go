@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -96,6 +97,13 @@ func Threads(pid int) (states []State) {
 		}
 	}
 	return states
+}
+
+// Stopped reports whether a signal has stopped all threads of a process, which may still run for a while after
+// kill(2) has returned. Threads stopped by a debugger are in a different state.
+func Stopped(pid int) bool {
+	threads := Threads(pid)
+	return len(threads) > 0 && !slices.ContainsFunc(threads, func(s State) bool { return s != 'T' })
 }
 
 // forkNoExec is the kernel's process flag PF_FORKNOEXEC.

@@ -369,6 +369,9 @@ func (w *harness) signal(pid int, s unix.Signal) {
 	if err := unix.Kill(pid, s); err != nil {
 		w.t.Fatal(err)
 	}
+	if s == unix.SIGSTOP { // Once one thread has stopped, the others stop before they leave the kernel.
+		w.waitUntil("the process stops", func() bool { return slices.Contains(procstat.Threads(pid), 'T') })
+	}
 }
 
 func TestGuestsSurviveDaemonRestart(t *testing.T) {

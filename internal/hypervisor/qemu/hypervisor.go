@@ -20,6 +20,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host"
 	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/hardware"
 	"github.com/argon-cluster/argon/internal/hypervisor/tpm"
@@ -280,7 +281,7 @@ func (h *Hypervisor) attach(ctx context.Context, id string, pid int) (*guest, er
 	}
 	// A QEMU process that was stopped by a signal does not respond, so connecting to its monitor is
 	// deferred until the process continues. Until then, the guest's status is Halted.
-	if !isStopped(pid) {
+	if !procstat.Stopped(pid) {
 		var err error
 		if mon.qmp, err = mon.dial(ctx); err != nil {
 			return nil, err

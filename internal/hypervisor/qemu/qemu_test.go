@@ -23,6 +23,7 @@ import (
 
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/proc"
+	"github.com/argon-cluster/argon/internal/host/procstat"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/qemu/qmp"
 	"github.com/argon-cluster/argon/internal/hypervisor/serial"
@@ -537,8 +538,8 @@ func TestHalted(t *testing.T) {
 	waitForStatus(t, found, hypervisor.Status{State: hypervisor.Halted})
 	signal(syscall.SIGCONT)
 	waitForStatus(t, found, hypervisor.Status{State: hypervisor.Running})
-	if isStopped(os.Getpid()) || isStopped(1<<30) {
-		t.Error("isStopped returned true for a running or nonexistent process")
+	if procstat.Stopped(os.Getpid()) || procstat.Stopped(1<<30) {
+		t.Error("Stopped returned true for a running or nonexistent process")
 	}
 }
 

@@ -3,7 +3,6 @@ package qemu
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,7 +37,7 @@ func (r *runControl) Status(ctx context.Context) (s hypervisor.Status, err error
 	defer cancel()
 	var halted atomic.Bool
 	defer time.AfterFunc(haltCheckDelay, func() {
-		if isStopped(r.monitor.pid) {
+		if procstat.Stopped(r.monitor.pid) {
 			halted.Store(true)
 			cancel()
 		}
@@ -55,13 +54,6 @@ func (r *runControl) Status(ctx context.Context) (s hypervisor.Status, err error
 		return hypervisor.Status{State: hypervisor.Crashed, Reason: *crash}, nil
 	}
 	return s, err
-}
-
-// isStopped reports whether a signal has stopped all threads of a process (state T in
-// proc_pid_stat(5)). Threads stopped by a debugger are in a different state.
-func isStopped(pid int) bool {
-	threads := procstat.Threads(pid)
-	return len(threads) > 0 && !slices.ContainsFunc(threads, func(s procstat.State) bool { return s != 'T' })
 }
 
 func (r *runControl) status(ctx context.Context) (hypervisor.Status, error) {
