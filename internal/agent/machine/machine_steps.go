@@ -307,6 +307,7 @@ func (rc *Reconciler) adopt(ctx context.Context, id string, m *catalogv1.Machine
 	defer cancel()
 	handle, err := g.connect(ctx)
 	if errors.Is(err, os.ErrNotExist) {
+		rc.ports.Close(g.id) // An earlier attempt may have opened them.
 		rc.launcher.releaseDevices(g.id)
 		rc.table.mu.Lock()
 		defer rc.table.mu.Unlock()
@@ -454,6 +455,10 @@ func (rc *Reconciler) limit(ctx context.Context, g *guest, limits hypervisor.Lim
 // forward applies the currently published ports to a running guest.
 func (rc *Reconciler) forward(ctx context.Context, m *catalogv1.Machine, g *guest) error {
 	ports, err := rc.ports.Open(ctx, m, g.id)
+	if chans.IsClosed(g.handle.Done()) { // reap may have run already, and the stale addresses would hide the next guest's.
+		rc.ports.Close(g.id)
+		return nil
+	}
 	if err == nil {
 		ctx, cancel := withHypervisorTimeout(ctx, rc.Tick)
 		defer cancel()

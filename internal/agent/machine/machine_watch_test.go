@@ -5,10 +5,13 @@ import (
 	"testing"
 	"time"
 
+	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/agent/agenttest"
 	"github.com/argon-cluster/argon/internal/agent/reconcile"
 	"github.com/argon-cluster/argon/internal/hypervisor"
 	"github.com/argon-cluster/argon/internal/hypervisor/fake"
+	"github.com/argon-cluster/argon/internal/network/publish"
 )
 
 // slowGuest reports that it is paused, but calls a hook before it answers.
@@ -96,5 +99,23 @@ func TestAdoptionIsRetried(t *testing.T) {
 	}
 	if err := a.adopt(t.Context(), "m", nil, g); err != nil || !g.adopted {
 		t.Errorf("the second attempt failed: %v", err)
+	}
+}
+
+type exitedGuest struct{ hypervisor.Guest }
+
+func (exitedGuest) Done() <-chan struct{} {
+	done := make(chan struct{})
+	close(done)
+	return done
+}
+
+// A change of the published ports can run after the guest has been reaped.
+func TestExitedGuestKeepsNoPorts(t *testing.T) {
+	ports := publish.NewGuests("S", nil)
+	rc := &Reconciler{ports: ports}
+	m := &catalogv1.Machine{Spec: &argonv1.MachineSpec{Ports: []*argonv1.PublishedPort{{GuestPort: 80}}}}
+	if err := rc.forward(t.Context(), m, &guest{id: "M-1", handle: exitedGuest{}}); err != nil || len(ports.Backends()) > 0 {
+		t.Errorf("got %v, and the backends %v", err, ports.Backends())
 	}
 }
