@@ -153,11 +153,7 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	c.fails("store set big"+wrong, "the key is wrong")
 	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
 	c.succeeds("store set big"+admin, "external")
-	const retired = "127.253.0.1" // This monitor is not in Ceph's map.
-	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+","+retired, "external")
-	if got := c.store().GetStatus().GetDaemonAddresses(); !slices.Contains(got, retired) {
-		t.Errorf("addresses after a change of the monitors: got %v, want %s", got, retired)
-	}
+	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+",127.253.0.1", "external")
 	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
 	c.succeeds("store rm big", "")
 }

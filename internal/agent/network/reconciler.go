@@ -28,6 +28,7 @@ import (
 	"github.com/argon-cluster/argon/internal/network/layout"
 	"github.com/argon-cluster/argon/internal/network/wireguard"
 	"github.com/argon-cluster/argon/internal/schedule/consoleip"
+	"github.com/argon-cluster/argon/internal/volume/driver"
 )
 
 // Reconciler manages this server's part of the machine networks. See agent/machine.Networks.
@@ -250,9 +251,8 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 			if rebuild {
 				continue
 			}
-			before, now := n.state.Stores.Get(r.ID), st.Stores.Get(r.ID)
-			moved := !slices.Equal(before.GetStatus().GetDaemonAddresses(), now.GetStatus().GetDaemonAddresses())
-			rebuild = moved || (before == nil) != (now == nil)
+			moved := !slices.Equal(driver.ExternalAddresses(n.state), driver.ExternalAddresses(st))
+			rebuild = moved || (n.state.Stores.Get(r.ID) == nil) != (st.Stores.Get(r.ID) == nil)
 		case catalog.KindCluster: // Workloads must not reach the cluster ports on the console IP.
 			rebuild = rebuild || consoleip.Of(n.state.Cluster) != consoleip.Of(st.Cluster)
 		case catalog.KindFloatingIP:

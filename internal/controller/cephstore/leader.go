@@ -189,13 +189,7 @@ func (m *manager) observe(ctx context.Context, c *cephcli.Client, s *catalogv1.S
 		next.UsedBytes, next.AvailableBytes = damp(old.GetUsedBytes(), next.GetUsedBytes()),
 			damp(old.GetAvailableBytes(), next.GetAvailableBytes())
 	}
-	_, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(current *catalogv1.Store) {
-		if current.GetCeph().GetMonitors() != s.GetCeph().GetMonitors() { // That change has recorded newer addresses.
-			next.DaemonAddresses = current.GetStatus().GetDaemonAddresses()
-		}
-		current.Status = next
-	})
-	if err != nil {
+	if _, err := cephrecord.ChangeStore(ctx, m.Catalog, m.id, func(s *catalogv1.Store) { s.Status = next }); err != nil {
 		return err
 	}
 	m.announce(s, old, next)

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -71,9 +72,10 @@ func checkNameFree(st *catalog.State, name string) error {
 // check is cluster-wide, because a published port is opened on every server.
 func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.PublishedPort) error {
 	is := resource.Object{Kind: "machine", Name: machine}
+	servers := sync.OnceValue(func() map[netip.Addr]string { return workload.ServerAddresses(st) })
 	for _, p := range ports {
 		word := record.FormatPort(p.GetClusterPort(), p.GetUdp())
-		if a := record.PortAddress(p); a.IsGlobalUnicast() && workload.ServerAddresses(st)[a] == "" {
+		if a := record.PortAddress(p); a.IsGlobalUnicast() && servers()[a] == "" {
 			return resource.Invalidf("%s: cannot publish port %s on %s: no server has that address", is, word, a)
 		}
 		if port := consoleip.ChallengePort(st.Cluster.GetSettings()); port != 0 && port == p.GetClusterPort() && !p.GetUdp() {
@@ -83,7 +85,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 			return resource.Errorf(resource.ReasonInUse, "%s: port %s is used by routes: create a route, or publish another port", is, word)
 		}
 		for store := range st.Stores.Values() {
-			if !p.GetUdp() && slices.Contains(driver.ReservedPorts(store), uint16(p.GetClusterPort())) {
+			if !p.GetUdp() && driver.Reserves(store.GetDeployment() != nil, p.GetClusterPort()) {
 				return resource.Errorf(resource.ReasonInUse,
 					"%s: port %s is reserved for the Ceph daemons of store %s: publish another port", is, word, store.GetMeta().GetName())
 			}

@@ -90,22 +90,19 @@ func checkConflicts(st *catalog.State, name string, external *argonv1.CephConnec
 			"%s: a cluster can deploy only one Ceph store: add the disks to store %s",
 			subject(name), other.GetMeta().GetName())
 	}
-	if external == nil {
-		return checkPortsFree(st, name, driver.DaemonPorts())
-	}
 	key := external.GetKeySecret()
 	if key != "" && (driver.StoreWithKey(st, key) != nil ||
 		len(slices.Collect(st.AppsWith(key)))+len(slices.Collect(st.MachinesWith(key))) > 0) {
 		return resource.Errorf(resource.ReasonInUse, "%s: secret %s is used by a workload or another store", subject(name), key)
 	}
-	return checkPortsFree(st, name, driver.MonitorPorts())
+	return checkPortsFree(st, name, external == nil)
 }
 
 // checkPortsFree returns an error if a workload publishes a port that Ceph's daemons need.
-func checkPortsFree(st *catalog.State, store string, reserved []uint16) error {
+func checkPortsFree(st *catalog.State, store string, deployed bool) error {
 	check := func(noun, name string, spec *argonv1.MachineSpec) error {
 		for _, p := range spec.GetPorts() {
-			if !p.GetUdp() && slices.Contains(reserved, uint16(p.GetClusterPort())) {
+			if !p.GetUdp() && driver.Reserves(deployed, p.GetClusterPort()) {
 				return resource.Errorf(resource.ReasonInUse, "%s: Ceph needs port %d, which %s %s publishes",
 					subject(store), p.GetClusterPort(), noun, name)
 			}

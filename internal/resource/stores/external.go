@@ -1,7 +1,6 @@
 package stores
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,12 +11,12 @@ import (
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 	"github.com/argon-cluster/argon/internal/cluster/secret"
 	"github.com/argon-cluster/argon/internal/resource"
 	"github.com/argon-cluster/argon/internal/resource/networks"
 	"github.com/argon-cluster/argon/internal/resource/standard"
 	"github.com/argon-cluster/argon/internal/schedule/workload"
-	"github.com/argon-cluster/argon/internal/volume/ceph/cephcli"
 	"github.com/argon-cluster/argon/internal/volume/ceph/probe"
 	"github.com/argon-cluster/argon/internal/volume/driver"
 )
@@ -31,7 +30,7 @@ var (
 	keyPattern      = regexp.MustCompile(`^[A-Za-z0-9+/]{38,200}={0,2}$`)
 )
 
-func checkConnection(c *argonv1.CephConnection, key string) error {
+func checkConnection(st *catalog.State, c *argonv1.CephConnection, key string) error {
 	switch {
 	case !monitorsPattern.MatchString(c.GetMonitors()):
 		return fmt.Errorf("invalid monitors %.200q (want a comma-separated list of addresses)", c.GetMonitors())
@@ -44,12 +43,15 @@ func checkConnection(c *argonv1.CephConnection, key string) error {
 	case !keyPattern.MatchString(key):
 		return errors.New("invalid key (want a CephX key in base64, without a line break)")
 	}
-	return nil
+	return checkMonitors(st, c)
 }
 
 // checkMonitors returns an error if a workload could answer in place of a monitor (decision 0131).
 func checkMonitors(st *catalog.State, c *argonv1.CephConnection) error {
-	monitors, err := cephcli.ParseMonitors(c.GetMonitors())
+	monitors, err := cephrecord.ParseMonitors(c.GetMonitors())
+	if err != nil {
+		return err
+	}
 	servers := workload.ServerAddresses(st)
 	for _, m := range monitors {
 		if user := networks.UserOf(st, m.Addr()); user != "" {
@@ -59,7 +61,7 @@ func checkMonitors(st *catalog.State, c *argonv1.CephConnection) error {
 			return fmt.Errorf("workloads could take the monitor's port %d on %s: use Ceph's default port", m.Port(), servers[m.Addr()])
 		}
 	}
-	return err
+	return nil
 }
 
 // testConnection tests access to an external cluster from this server. If key is empty, it uses the stored key.
@@ -76,7 +78,7 @@ func testConnection(ctx context.Context, w standard.Write, s *catalogv1.Store, k
 		}
 		key = string(value)
 	}
-	if err := cmp.Or(checkConnection(c, key), checkMonitors(st, c)); err != nil {
+	if err := checkConnection(st, c, key); err != nil {
 		return found, resource.Invalidf("%s: %w", subject(name), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)

@@ -141,15 +141,10 @@ func expand(ctx context.Context, w standard.Write, old, s *catalogv1.Store) erro
 	if spec.GetKey() == "" && proto.Equal(old.GetCeph(), s.GetCeph()) {
 		return nil
 	}
-	found, err := testConnection(ctx, w, s, spec.GetKey())
-	if err != nil {
+	if _, err := testConnection(ctx, w, s, spec.GetKey()); err != nil {
 		return err
 	}
-	if s.GetDeployment() == nil {
-		s.Status = cmp.Or(s.GetStatus(), &catalogv1.StoreStatus{})
-		s.Status.DaemonAddresses = found.Addresses
-		w.Txn.Serialize(w.State.Revision) // A workload may be taking one of the addresses.
-	}
+	w.Txn.Serialize(w.State.Revision) // A workload may be taking the address of a monitor.
 	if spec.GetKey() != "" && len(slices.Collect(w.State.VolumesIn(s.GetMeta().GetName()))) > 0 {
 		w.Warnf("attached volumes use the old key until they are attached again: keep the old key valid until then")
 	}

@@ -31,7 +31,7 @@ func TestConnectionCannotInjectOptions(t *testing.T) {
 		"invalid user":     {Monitors: "a", User: "--help", Pool: "rbd"},
 		"invalid pool":     {Monitors: "a", User: "argon", Pool: "rbd:conf=x"},
 	} {
-		if got := fmt.Sprint(checkConnection(c, deploy.NewKey())); !strings.HasPrefix(got, want) {
+		if got := fmt.Sprint(checkConnection(catalog.NewState(), c, deploy.NewKey())); !strings.HasPrefix(got, want) {
 			t.Errorf("%v: got %s, want %s", c, got, want)
 		}
 	}

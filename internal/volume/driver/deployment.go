@@ -131,6 +131,14 @@ func (p Deployment) Needs(serverID string) (needed []string) {
 // admits the servers by their addresses, so a workload must not reach these daemons through its server.
 func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
 	for s := range st.Stores.Values() {
+		if s.GetDeployment() != nil {
+			continue
+		}
+		// Clients also try the monitors that have left Ceph's map. The list was validated before it was stored.
+		monitors, _ := cephrecord.ParseMonitors(s.GetCeph().GetMonitors())
+		for _, m := range monitors {
+			list = append(list, m.Addr())
+		}
 		for _, text := range s.GetStatus().GetDaemonAddresses() {
 			if a, err := netip.ParseAddr(text); err == nil {
 				list = append(list, a)
@@ -158,13 +166,10 @@ func StoreWithKey(st *catalog.State, secret string) *catalogv1.Store {
 // the store's clients (decision 0131).
 func MonitorPorts() []uint16 { return []uint16{cephrecord.MonitorPort, cephrecord.LegacyMonitorPort} }
 
-// ReservedPorts returns the TCP ports that workloads may not publish while a store exists. The monitors of an
-// external store may run on the cluster's servers too.
-func ReservedPorts(s *catalogv1.Store) []uint16 {
-	if s.GetDeployment() == nil {
-		return MonitorPorts()
-	}
-	return DaemonPorts()
+// Reserves reports whether workloads may not publish a TCP port while a deployed or an external store exists. The
+// monitors of an external store may run on the cluster's servers too.
+func Reserves(deployed bool, port uint32) bool {
+	return slices.Contains(MonitorPorts(), uint16(port)) || deployed && port >= cephrecord.FirstDaemonPort && port <= cephrecord.LastDaemonPort
 }
 
 // DaemonPorts returns every TCP port on which the daemons of a store may listen.

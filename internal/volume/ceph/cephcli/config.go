@@ -4,17 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/google/renameio/v2"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/cephrecord"
 )
 
 // CommonOptions holds the ceph.conf options of all clients and daemons.
@@ -58,7 +55,7 @@ mon_client_hunt_parallel = 5
 // New writes a client configuration that only its owner can read to path, and returns a Client that
 // uses it. The file is replaced atomically, and only if it differs.
 func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
-	monitors, err := ParseMonitors(c.GetMonitors())
+	monitors, err := cephrecord.ParseMonitors(c.GetMonitors())
 	if err != nil {
 		return nil, err
 	}
@@ -74,36 +71,4 @@ func New(path string, c *argonv1.CephConnection, key string) (*Client, error) {
 		}
 	}
 	return client, nil
-}
-
-// These are the monitors' default ports for the two versions of Ceph's protocol.
-const monitorPortV1, monitorPortV2 = 6789, 3300
-
-// monitorPattern matches one address in Ceph's mon_host option. The groups are the protocol version,
-// an IPv6 address with and without brackets, any other host, and the port.
-var monitorPattern = regexp.MustCompile(`(?i)(v[12]:)?(?:\[([0-9a-f]*:[0-9a-f:]+)\]|([0-9a-f]*:[0-9a-f]*:[0-9a-f:]*)|([\w.-]+))(?::(\d+))?(?:/\d+)?`)
-
-// ParseMonitors converts the value of a mon_host option to the monitors' addresses for protocol version 2, in order.
-// Version 1 is never used, because it cannot protect the configuration that a monitor sends, which can make a client load code.
-// For the same reason, host names are invalid: a forged DNS reply could name an impostor (decision 0131).
-func ParseMonitors(monHost string) (list []netip.AddrPort, err error) {
-	for _, m := range monitorPattern.FindAllStringSubmatch(monHost, -1) {
-		port, err := strconv.ParseUint(m[5], 10, 16)
-		switch {
-		case err != nil, port == monitorPortV1 && m[1] != "v2:":
-			port = monitorPortV2
-		case m[1] == "v1:":
-			continue
-		}
-		a, err := netip.ParseAddr(m[2] + m[3] + m[4])
-		if err != nil {
-			return nil, fmt.Errorf("invalid monitor %q (want an IP address, because DNS can be forged)", m[0])
-		}
-		list = append(list, netip.AddrPortFrom(a.Unmap(), uint16(port)))
-	}
-	if len(list) == 0 {
-		return nil, fmt.Errorf("no monitor in %q has an address for Ceph's protocol version 2", monHost)
-	}
-	slices.SortFunc(list, netip.AddrPort.Compare)
-	return slices.Compact(list), nil
 }

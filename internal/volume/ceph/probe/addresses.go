@@ -15,9 +15,6 @@ import (
 // the managers and the metadata servers if the key may not read their maps, as with the monitor profile "rbd".
 func Addresses(ctx context.Context, c *cephcli.Client) ([]string, error) {
 	var list []string
-	for _, m := range c.Monitors { // Clients also try the monitors that have left the map.
-		list = append(list, m.Addr().WithZone("").String())
-	}
 	for _, service := range []string{"mon", "osd", "mgr", "fs"} {
 		var dump any
 		err := c.JSON(ctx, &dump, "ceph", service, "dump")
