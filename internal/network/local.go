@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+
+	"github.com/argon-cluster/argon/internal/host/cgroup/loopback"
 )
 
 // LocalAddress returns the loopback address and port on this host that are forwarded to a guest's
@@ -16,7 +18,7 @@ func LocalAddress(serverID, guestID string, guestPort uint16) netip.AddrPort {
 	const firstPort, ports = 10000, 50000
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", serverID, guestID, guestPort))
 	host, port := binary.BigEndian.Uint32(sum[:4]), binary.BigEndian.Uint32(sum[4:8])%ports
-	// Use 127.64.0.0/10. All of 127.0.0.0/8 is loopback, but other software uses the low addresses.
-	address := netip.AddrFrom4([4]byte{127, 64 | byte(host>>16)&63, byte(host >> 8), byte(host)})
-	return netip.AddrPortFrom(address, firstPort+uint16(port))
+	var address [4]byte
+	binary.BigEndian.PutUint32(address[:], loopback.ForwardedPrefix|host%(1<<(32-loopback.ForwardedBits)))
+	return netip.AddrPortFrom(netip.AddrFrom4(address), firstPort+uint16(port))
 }

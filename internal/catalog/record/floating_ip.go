@@ -51,3 +51,13 @@ func AcknowledgeRelease(a *catalogv1.FloatingIP, serverID string) {
 		return r.GetServerId() == serverID
 	})
 }
+
+// FloatingAddresses returns the valid addresses of a floating IP.
+func FloatingAddresses(f *catalogv1.FloatingIP) (list []netip.Addr) {
+	for _, text := range f.GetSpec().GetIps() {
+		if a, err := netip.ParseAddr(text); err == nil {
+			list = append(list, a)
+		}
+	}
+	return list
+}

@@ -64,3 +64,8 @@ func PortAddress(p *argonv1.PublishedPort) netip.Addr {
 	a, _ := netip.ParseAddr(p.GetAddress()) // validated when the port was published
 	return a.Unmap()
 }
+
+// InOverlay reports whether a network is an overlay whose subnets contain an address.
+func InOverlay(n *catalogv1.Network, a netip.Addr) bool {
+	return n.GetSpec().GetBridged() == nil && slices.ContainsFunc(Subnets(n), func(subnet netip.Prefix) bool { return subnet.Contains(a) })
+}

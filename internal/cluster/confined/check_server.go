@@ -150,8 +150,7 @@ func (c checker) checkAddress(own *argonv1.Server, address string) error {
 	}
 	ip = ip.Unmap()
 	for n := range c.st.Networks.Values() {
-		inside := func(subnet netip.Prefix) bool { return subnet.Contains(ip) }
-		if record.Range(n).Contains(ip) || n.GetSpec().GetBridged() == nil && slices.ContainsFunc(record.Subnets(n), inside) {
+		if record.Range(n).Contains(ip) || record.InOverlay(n, ip) {
 			return denied("use address %s of network %s", address, n.GetMeta().GetName())
 		}
 	}

@@ -57,8 +57,7 @@ func addFloatingIPs(st *catalog.State, serverID string, list []Network) {
 			if record.AwaitedServer(a, serverID) != "" {
 				continue
 			}
-			for _, text := range a.GetSpec().GetIps() {
-				ip, _ := netip.ParseAddr(text) // the catalog holds only valid addresses
+			for _, ip := range record.FloatingAddresses(a) {
 				i, own := record.FloatingIPBackend(ip, m)
 				at := slices.IndexFunc(list, func(n Network) bool { return n.ID == i.GetNetworkId() })
 				bridge := lanDevice(st.Networks.Get(a.GetSpec().GetNetworkId()))

@@ -93,16 +93,22 @@ func (Host) DialerFrom(client netip.Addr, guest string, udp bool) *net.Dialer {
 // sourceFor returns the client's address if a guest can reply to it through its gateway, and otherwise a dummy address
 // (RFC 7600, RFC 9780). It never returns the gateway's address, which firewalls always admit.
 func sourceFor(client, guest netip.Addr) netip.Addr {
-	gateway, _, errGuest := fabric.Route(guest)
-	_, device, errClient := fabric.Route(client)
-	external := errClient == nil && client.IsGlobalUnicast() && !layout.IsOwnDevice(device)
 	switch {
-	case external && errGuest == nil && client != gateway && client.Is4() == guest.Is4():
+	case client.IsGlobalUnicast() && client.Is4() == guest.Is4() && isBeyondGateway(client, guest):
 		return client
 	case guest.Is4():
 		return netip.MustParseAddr("192.0.0.8")
 	}
 	return netip.MustParseAddr("100:0:0:1::1")
+}
+
+// isBeyondGateway reports whether a client is neither the guest's gateway nor in one of this server's networks.
+func isBeyondGateway(client, guest netip.Addr) bool {
+	if _, device, err := fabric.Route(client); err != nil || layout.IsOwnDevice(device) {
+		return false
+	}
+	gateway, _, err := fabric.Route(guest)
+	return err == nil && client != gateway
 }
 
 func makeTransparent(_, _ string, c syscall.RawConn) error {

@@ -29,33 +29,33 @@ type Guests struct {
 	machine  func(id string) *catalogv1.Machine
 
 	mu     sync.Mutex
-	guests map[string]map[network.Target]string // local address by guest ID and target
+	guests map[string]map[network.Target]netip.AddrPort // local address by guest ID and target
 }
 
 // NewGuests returns an empty Guests for a server. machine returns the current record of a machine, or nil.
 func NewGuests(serverID string, machine func(id string) *catalogv1.Machine) *Guests {
-	return &Guests{serverID: serverID, machine: machine, guests: map[string]map[network.Target]string{}}
+	return &Guests{serverID: serverID, machine: machine, guests: map[string]map[network.Target]netip.AddrPort{}}
 }
 
 // Open registers a guest's published ports, and returns the local ports that its hypervisor must
 // forward. The result is deterministic, even across restarts.
 func (g *Guests) Open(_ context.Context, m *catalogv1.Machine, guestID string) ([]hypervisor.Port, error) {
 	var ports []hypervisor.Port
-	targets := map[network.Target]string{}
+	targets := map[network.Target]netip.AddrPort{}
 	for _, p := range m.GetSpec().GetPorts() {
 		target := network.Target{MachineID: m.GetMeta().GetId(), GuestPort: uint16(p.GetGuestPort()), UDP: p.GetUdp()}
-		if targets[target] != "" {
+		if targets[target].IsValid() {
 			continue // published under several cluster ports
 		}
 		if own := ownAddress(m); own.IsValid() {
-			targets[target] = netip.AddrPortFrom(own, target.GuestPort).String()
+			targets[target] = netip.AddrPortFrom(own, target.GuestPort)
 			continue // reachable directly, without the hypervisor
 		}
 		if n := m.GetSpec().GetNetworks(); len(n) > 0 && n[0].GetNetworkId() != "" {
 			continue // the hypervisor does not forward this interface
 		}
 		at := network.LocalAddress(g.serverID, guestID, target.GuestPort)
-		targets[target] = at.String()
+		targets[target] = at
 		ports = append(ports, hypervisor.Port{
 			HostAddress: at.Addr().String(), HostPort: int(at.Port()), GuestPort: int(p.GetGuestPort()), UDP: p.GetUdp(),
 		})
@@ -91,8 +91,8 @@ func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, targets := range g.guests {
-		if address := targets[t]; g.owns(t, address) {
-			return address, true
+		if at, ok := targets[t]; ok && g.owns(t, at.Addr()) {
+			return at.String(), true
 		}
 	}
 	return "", false
@@ -100,13 +100,12 @@ func (g *Guests) Lookup(t network.Target) (address string, ok bool) {
 
 // owns reports whether a local address still belongs to a target's machine. A guest can outlive its NIC, and the
 // network's subnet can then pass to another project.
-func (g *Guests) owns(t network.Target, address string) bool {
-	at, err := netip.ParseAddrPort(address)
-	if err != nil || at.Addr().IsLoopback() {
-		return err == nil
+func (g *Guests) owns(t network.Target, a netip.Addr) bool {
+	if a.IsLoopback() {
+		return true
 	}
 	return slices.ContainsFunc(g.machine(t.MachineID).GetSpec().GetNetworks(), func(nic *argonv1.NetworkInterface) bool {
-		return slices.Contains(nic.GetAddresses(), at.Addr().String())
+		return slices.Contains(nic.GetAddresses(), a.String())
 	})
 }
 
@@ -121,9 +120,9 @@ func (g *Guests) Backends() (list []Backend) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, targets := range g.guests {
-		for target, address := range targets {
-			if g.owns(target, address) {
-				list = append(list, Backend{target, address})
+		for target, at := range targets {
+			if g.owns(target, at.Addr()) {
+				list = append(list, Backend{target, at.String()})
 			}
 		}
 	}

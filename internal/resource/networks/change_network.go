@@ -61,9 +61,8 @@ func checkChanged(st *catalog.State, old, n *catalogv1.Network) error {
 	}
 	for a := range st.FloatingIPsIn(old.GetMeta().GetId()) {
 		floatingIP := resource.Object{Kind: "floating-ip", Name: a.GetMeta().GetName()}
-		for _, text := range a.GetSpec().GetIps() {
-			ip, _ := netip.ParseAddr(text) // validated before it was stored
-			if text == lan.GetGateway() {
+		for _, ip := range record.FloatingAddresses(a) {
+			if ip.String() == lan.GetGateway() {
 				return resource.Errorf(resource.ReasonInUse,
 					"%s: %s has address %s, so that address cannot be the gateway", is, floatingIP, ip)
 			}

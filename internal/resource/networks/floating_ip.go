@@ -100,8 +100,8 @@ func checkNewAddresses(ctx context.Context, st *catalog.State, a *catalogv1.Floa
 		return resource.Invalidf("%s: %s is a VLAN, in which the servers have no addresses: use another network",
 			is, networkObject(n))
 	}
-	for _, ip := range a.GetSpec().GetIps() {
-		if err := checkFreeIP(st, n, is, netip.MustParseAddr(ip)); err != nil {
+	for _, ip := range record.FloatingAddresses(a) {
+		if err := checkFreeIP(st, n, is, ip); err != nil {
 			return err
 		}
 	}
@@ -164,8 +164,7 @@ func sameFamily(a, b *catalogv1.FloatingIP) bool {
 // unreachable explains why a floating IP cannot be forwarded to a machine as it is currently
 // configured, or returns "" if it can.
 func unreachable(st *catalog.State, a *catalogv1.FloatingIP, m *catalogv1.Machine) string {
-	for _, text := range a.GetSpec().GetIps() {
-		ip, _ := netip.ParseAddr(text)
+	for _, ip := range record.FloatingAddresses(a) {
 		i, _ := record.FloatingIPBackend(ip, m)
 		n := st.Networks.Get(i.GetNetworkId())
 		switch {

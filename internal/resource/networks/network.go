@@ -210,11 +210,9 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 	for _, a := range slices.SortedFunc(maps.Keys(owners), netip.Addr.Compare) {
 		taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, owners[a])
 	}
-	for follows := range st.FloatingIPs.Values() {
-		for _, text := range follows.GetSpec().GetIps() {
-			if a, err := netip.ParseAddr(text); err == nil {
-				taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource.Describe(st, "floating-ip", follows))
-			}
+	for f := range st.FloatingIPs.Values() {
+		for _, a := range record.FloatingAddresses(f) {
+			taken, whose = append(taken, netip.PrefixFrom(a, a.BitLen())), append(whose, resource.Describe(st, "floating-ip", f))
 		}
 	}
 	return taken, whose
@@ -223,8 +221,8 @@ func takenSubnets(st *catalog.State) (taken []netip.Prefix, whose []string) {
 // UserOf describes the overlay network, workload or floating IP that has an address, or returns "".
 func UserOf(st *catalog.State, a netip.Addr) string {
 	for n := range st.Networks.Values() {
-		id, contains := n.GetMeta().GetId(), func(subnet netip.Prefix) bool { return subnet.Contains(a) }
-		if n.GetSpec().GetBridged() == nil && slices.ContainsFunc(record.Subnets(n), contains) {
+		id := n.GetMeta().GetId()
+		if record.InOverlay(n, a) {
 			return resource.Describe(st, "network", n)
 		}
 		for m := range st.MachinesWithAddress(id, a.String()) {

@@ -53,8 +53,8 @@ func checkTenantNetwork(st *catalog.State, n *catalogv1.Network) error {
 // outside the network's subnet could belong to any host that the servers or their BGP peer can reach.
 func checkTenantFloatingIP(st *catalog.State, a *catalogv1.FloatingIP) error {
 	n := st.Networks.Get(a.GetSpec().GetNetworkId())
-	for _, ip := range a.GetSpec().GetIps() {
-		if !slices.ContainsFunc(record.Subnets(n), func(p netip.Prefix) bool { return p.Contains(netip.MustParseAddr(ip)) }) {
+	for _, ip := range record.FloatingAddresses(a) {
+		if !slices.ContainsFunc(record.Subnets(n), func(p netip.Prefix) bool { return p.Contains(ip) }) {
 			return resource.Errorf(resource.ReasonNotAllowed,
 				"floating-ip %s: only a cluster admin may use %s, which is not in a subnet of network %s",
 				a.GetMeta().GetName(), ip, n.GetMeta().GetName())

@@ -145,11 +145,7 @@ func Export(st *catalog.State, fileServer *catalogv1.Machine) share.Export {
 // and the gateways of its overlay network. A CIDR that contains them must not admit every workload.
 func natAddresses(st *catalog.State, fileServer *catalogv1.Machine) (list []netip.Addr) {
 	for f := range st.FloatingIPsOf(fileServer.GetMeta().GetId()) {
-		for _, text := range f.GetSpec().GetIps() {
-			if a, err := netip.ParseAddr(text); err == nil {
-				list = append(list, a)
-			}
-		}
+		list = append(list, record.FloatingAddresses(f)...)
 	}
 	if n := st.Networks.Get(NetworkID(fileServer.GetSpec())); n.GetSpec().GetOverlay() != nil {
 		for _, p := range record.Subnets(n) {

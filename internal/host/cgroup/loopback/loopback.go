@@ -90,11 +90,13 @@ func Exempt(dir string, ports, reserved Ports, mark int32) error {
 	setMark := asm.Instructions{
 		asm.Mov.Imm(asm.R2, mark), asm.StoreMem(asm.R1, offsetMark, asm.R2, asm.Word), asm.Mov.Imm(asm.R0, allow), asm.Return(),
 	}
+	bind4 := slices.Concat(refuseWildcardDNS(offsetIPv4), refuseForwarded(offsetIPv4), bind)
+	bind6 := slices.Concat(
+		refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), refuseForwarded(offsetIPv6+12, offsetIPv6, offsetIPv6+4), bind)
 	return errors.Join(
 		attach(group, ebpf.CGroupSock, ebpf.AttachCGroupInetSockCreate, setMark),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, slices.Concat(refuseWildcardDNS(offsetIPv4), refuseForwarded(offsetIPv4), bind)),
-		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, slices.Concat(
-			refuseWildcardDNS(offsetIPv6, offsetIPv6+4, offsetIPv6+12), refuseForwarded(offsetIPv6+12, offsetIPv6, offsetIPv6+4), bind)),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet4Bind, bind4),
+		attach(group, ebpf.CGroupSockAddr, ebpf.AttachCGroupInet6Bind, bind6),
 		attachFilters(group, connect, connect))
 }
 
@@ -133,13 +135,19 @@ func refuseWildcardDNS(offsets ...int16) asm.Instructions {
 	return append(code, refuseIfZero(offsets)...)
 }
 
-// refuseForwarded returns a program fragment that rejects 127.64.0.0/10, where QEMU listens for the published ports of
-// user-mode NICs (see package network). The IPv4 address is at the first offset, and the words at the others must be zero.
+// QEMU listens for the published ports of user-mode NICs in 127.64.0.0/10, because other software uses the lower
+// loopback addresses.
+const (
+	ForwardedPrefix = 127<<24 | 64<<16
+	ForwardedBits   = 10
+)
+
+// refuseForwarded returns a program fragment that rejects the addresses in ForwardedPrefix.
+// The IPv4 address is at the first offset, and the words at the others must be zero.
 func refuseForwarded(ipv4 int16, zeros ...int16) asm.Instructions {
-	const prefix, bits = 127<<24 | 64<<16, 10
 	code := asm.Instructions{
 		asm.LoadMem(asm.R2, asm.R1, ipv4, asm.Word), asm.HostTo(asm.BE, asm.R2, asm.Word),
-		asm.RSh.Imm(asm.R2, 32-bits), asm.Xor.Imm(asm.R2, prefix>>(32-bits)),
+		asm.RSh.Imm(asm.R2, 32-ForwardedBits), asm.Xor.Imm(asm.R2, ForwardedPrefix>>(32-ForwardedBits)),
 	}
 	return append(code, refuseIfZero(zeros)...)
 }
