@@ -13,7 +13,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/argon-cluster/argon/internal/network/fabric"
 	"github.com/argon-cluster/argon/internal/network/layout"
 )
 
@@ -94,7 +93,7 @@ func (Host) DialerFrom(client netip.Addr, guest string, udp bool) *net.Dialer {
 // (RFC 7600, RFC 9780). It never returns the gateway's address, which firewalls always admit.
 func sourceFor(client, guest netip.Addr) netip.Addr {
 	switch {
-	case client.IsGlobalUnicast() && client.Is4() == guest.Is4() && isBeyondGateway(client, guest):
+	case client.IsGlobalUnicast() && client.Is4() == guest.Is4() && isExternal(client):
 		return client
 	case guest.Is4():
 		return netip.MustParseAddr("192.0.0.8")
@@ -102,13 +101,17 @@ func sourceFor(client, guest netip.Addr) netip.Addr {
 	return netip.MustParseAddr("100:0:0:1::1")
 }
 
-// isBeyondGateway reports whether a client is neither the guest's gateway nor in one of this server's networks.
-func isBeyondGateway(client, guest netip.Addr) bool {
-	if _, device, err := fabric.Route(client); err != nil || layout.IsOwnDevice(device) {
-		return false
+// isExternal reports whether an address is outside this server's networks, which include their gateways.
+func isExternal(a netip.Addr) bool {
+	// Without FIBMatch, the route to each of the host's own addresses has the loopback device.
+	routes, err := netlink.RouteGetWithOptions(a.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
+	if err != nil {
+		return errors.Is(err, unix.ENETUNREACH) || errors.Is(err, unix.EHOSTUNREACH)
 	}
-	gateway, _, err := fabric.Route(guest)
-	return err == nil && client != gateway
+	return !slices.ContainsFunc(routes, func(r netlink.Route) bool {
+		l, err := netlink.LinkByIndex(r.LinkIndex)
+		return err == nil && layout.IsOwnDevice(l.Attrs().Name)
+	})
 }
 
 func makeTransparent(_, _ string, c syscall.RawConn) error {

@@ -16,7 +16,10 @@ import (
 func TestNoClientAppearsAsTheGateway(t *testing.T) {
 	server, bridge := networktest.NewHost(t), layout.Network{Number: 1}.Bridge()
 	networktest.Connect(server, networktest.End{Name: bridge, Address: "10.7.0.1/24"}, networktest.NewHost(t), networktest.End{Name: "eth0"})
+	server.Do(networktest.End{Name: bridge, Address: "10.8.0.1/24"}.Up) // Another network's gateway.
+	server.Do(networktest.End{Name: "lo", Address: "192.0.2.1/32"}.Up)
 	for client, want := range map[string]string{
+		"10.8.0.1": "192.0.0.8:0", "192.0.2.1": "192.0.2.1:0",
 		"192.0.2.9": "192.0.2.9:0", "10.7.0.3": "192.0.0.8:0", "10.7.0.1": "192.0.0.8:0", "127.0.0.1": "192.0.0.8:0", "2001:db8::9": "192.0.0.8:0",
 	} {
 		server.Do(func() error {
