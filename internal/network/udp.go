@@ -45,8 +45,8 @@ func (l *listener) servePackets(ctx context.Context, conn net.PacketConn) {
 		if err != nil || !ok {
 			continue // The error is about an undeliverable reply, which affects only one client.
 		}
-		if from.IP.IsUnspecified() || layout.IsOwnDevice(from.Zone) {
-			continue // Replies would go to the loopback address, or to any later network with the same bridge.
+		if from.IP.IsUnspecified() || layout.IsOwnDevice(from.Zone) || layout.IsTunnelPort(from.Port) {
+			continue // Replies would go to the loopback address, to any later network with the same bridge, or into a tunnel.
 		}
 		if s, ok := flows.Load(from.AddrPort()); ok {
 			s.(*udpFlow).enqueue(buf[:n])

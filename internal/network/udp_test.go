@@ -81,7 +81,9 @@ func TestFlowsToUnsafeClientsEnd(t *testing.T) {
 			return nil, ctx.Err()
 		}})
 		l := &listener{ports: p, pubs: []Publication{{ServerID: "b"}}}
-		l.servePackets(t.Context(), &flowSource{clients: []string{"10.7.0.2:1", "[::ffff:10.7.0.3]:1", "10.8.0.2:1", "[::]:1", "[fe80::2%argonb1]:1"}})
+		l.servePackets(t.Context(), &flowSource{clients: []string{
+			"10.7.0.2:1", "[::ffff:10.7.0.3]:1", "10.8.0.2:1", "[::]:1", "[fe80::2%argonb1]:1", "192.0.2.2:7444",
+		}})
 		p.EndFlows([]netip.Prefix{netip.MustParsePrefix("10.7.0.0/24")})
 		synctest.Wait()
 		var left []any

@@ -66,11 +66,16 @@ func fromPeerOf(c *nftables.Conn, t *nftables.Table, n layout.Network) (exprs, e
 	return join(inNetwork, family(nftables.TableFamilyIPv6), source6.inSet(peers)), nil
 }
 
-// tunnelPorts matches packets addressed to the servers' VXLAN ports.
-func tunnelPorts() exprs {
+// tunnelPortIn matches the datagrams that have one of the servers' tunnel ports in a field.
+func tunnelPortIn(field packetField) exprs {
 	between := &expr.Range{
 		Op: expr.CmpOpEq, Register: 1, FromData: []byte{layout.Port >> 8, layout.Port & 0xff},
 		ToData: []byte{layout.InnerPort >> 8, layout.InnerPort & 0xff},
 	}
-	return append(port(layout.Port)[:1:1], between)
+	return join(protocol(udp), exprs{field.load(1), between})
+}
+
+// closeTunnelsTo returns the rules for a bridged NIC. It can forge its source, and so make a server answer into a tunnel.
+func closeTunnelsTo(nic exprs) []exprs {
+	return []exprs{join(nic, tunnelPortIn(destinationPort), drop), join(nic, tunnelPortIn(sourcePortField), drop)}
 }

@@ -62,7 +62,7 @@ func (s *setBuilder) nicRules(n layout.Network, m layout.Member) (list []exprs) 
 		list = append(list, join(not(hasMAC(sourceMAC)), spoofed))
 	}
 	if n.LAN != "" {
-		list = append(list, join(protocol(udp), tunnelPorts(), drop))
+		list = append(list, closeTunnelsTo(nil)...)
 	}
 	// A second tag would hide the packet from the firewall, and could select another VLAN.
 	for _, tag := range []uint16{unix.ETH_P_8021Q, unix.ETH_P_8021AD} {

@@ -112,10 +112,10 @@ func addressInSet(of *nftables.Set, at, size uint32) exprs {
 	return packetField{networkHeader, at, size}.inSet(of)
 }
 
-var destinationPort = packetField{transportHeader, 2, 2}
+var sourcePortField, destinationPort = packetField{transportHeader, 0, 2}, packetField{transportHeader, 2, 2}
 
 func sourcePort(p uint16) exprs {
-	return exprs{packetField{transportHeader, 0, 2}.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
+	return exprs{sourcePortField.load(1), equals(binary.BigEndian.AppendUint16(nil, p))}
 }
 
 func port(p uint16) exprs {

@@ -220,10 +220,8 @@ func antiSpoof(c *nftables.Conn, t *nftables.Table, networks []layout.Network) e
 			return err
 		}
 	}
+	spoken.add(closeTunnelsTo(host)...) // On a bridged network, a machine is otherwise an ordinary host.
 	spoken.add(
-		// On a bridged network a machine is an ordinary host, except that it is not allowed to send
-		// to the servers' VXLAN ports.
-		join(host, protocol(udp), tunnelPorts(), drop),
 		join(host, accept),
 		join(protocol(udp), port(68), spoofed),
 		join(protocol(udp), port(546), spoofed),
@@ -379,7 +377,7 @@ func forwardingRules(c *nftables.Conn, t *nftables.Table, networks []layout.Netw
 	led, err := floatingIPForwardRules(c, t, networks)
 	forward.add(led...)
 	// A machine must not be able to forge packets for another server's tunnel.
-	forward.add(join(from(bridges), protocol(udp), tunnelPorts(), drop), join(from(bridges), to(bridges), drop))
+	forward.add(join(from(bridges), tunnelPortIn(destinationPort), drop), join(from(bridges), to(bridges), drop))
 	for n, p := range overlaySubnets(networks, t) {
 		if n.NAT {
 			out.add(masquerade(join(source(p), not(to(bridges))))...)

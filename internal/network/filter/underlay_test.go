@@ -144,3 +144,19 @@ func TestHostNetworkCannotSendToATap(t *testing.T) {
 		}
 	}
 }
+
+// A server would send its answer to such a datagram into a tunnel.
+func TestBridgedMachineCannotSendFromATunnelPort(t *testing.T) {
+	w := newTestbed(t)
+	w.network.LAN, w.network.Subnets = w.network.Bridge(), nil
+	heard := receiveAt(t, w.db, ":9")
+	for _, w.network.Members[0].Exceptions = range []*layout.Exceptions{nil, {AnyAddress: true}} {
+		w.apply()
+		for port, wait := range map[int]time.Duration{layout.Port - 1: timeout, layout.Port: blockedTimeout} {
+			w.machine.Do(func() error { return sendWith(&net.Dialer{LocalAddr: &net.UDPAddr{Port: port}}, "10.7.0.3:9") })
+			if got := heard(wait); got == (port == layout.Port) {
+				t.Errorf("a datagram from port %d: arrived = %t", port, got)
+			}
+		}
+	}
+}

@@ -28,6 +28,9 @@ const Prefix = "argon"
 // Port is the UDP port of the VXLAN tunnels between servers.
 const Port = 7444
 
+// IsTunnelPort reports whether the servers use a UDP port for VXLAN or WireGuard.
+func IsTunnelPort(port int) bool { return port >= Port && port <= InnerPort }
+
 // NAT gives the outbound flows of workloads source ports from these up to 65535. No UDP port in its range can be
 // published. The range for TCP is wider, because each closed connection holds its port for two minutes.
 const FirstNATPortTCP, FirstNATPortUDP = 32768, 61000

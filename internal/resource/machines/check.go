@@ -107,7 +107,7 @@ func CheckPortsFree(st *catalog.State, machine string, ports []*argonv1.Publishe
 // port.
 func reservedPortUse(s *argonv1.Server, p *argonv1.PublishedPort) string {
 	if p.GetUdp() {
-		if port := p.GetClusterPort(); port >= layout.Port && port <= layout.InnerPort {
+		if layout.IsTunnelPort(int(p.GetClusterPort())) {
 			return "networks"
 		}
 		if p.GetClusterPort() >= layout.FirstNATPortUDP {
