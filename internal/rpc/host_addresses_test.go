@@ -95,6 +95,7 @@ func TestNoWorkloadAnswersForAMonitor(t *testing.T) {
 	fails(addStore("10.92.0.7"), "belongs to network")
 	fails(addStore("192.0.2.50"), "belongs to floating-ip site")
 	fails(addStore("192.0.2.1:4000"), "port 4000 on server a")
+	fails(addStore("127.9.9.9:4000"), "port 4000 on every server")
 	w.must(publish("early", 6789))
 	fails(addStore("192.0.2.1"), "Ceph needs port 6789")
 

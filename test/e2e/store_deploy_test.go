@@ -151,7 +151,7 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 		t.Errorf("addresses of the new store's daemons: got %v, want the monitor's", got)
 	}
 	c.fails("store set big"+wrong, "the key is wrong")
-	c.fails("store set big --monitors 127.0.0.1:1", "unreachable")
+	c.fails("store set big --monitors 127.253.0.1", "unreachable")
 	c.succeeds("store set big"+admin, "external")
 	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+",127.253.0.1", "external")
 	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")

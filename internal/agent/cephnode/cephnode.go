@@ -133,7 +133,7 @@ func PortsBlocked(runDir string) bool {
 func (r *Reconciler) guardPorts(st *catalog.State) error {
 	block, hosts := true, []netip.Addr(nil)
 	if cephrecord.DeployedStore(st) == nil {
-		hosts = driver.ExternalAddresses(st)
+		hosts = driver.DaemonAddresses(st)
 		block = len(hosts) > 0
 	}
 	if r.BlockPorts == nil || block == PortsBlocked(r.RunDir) && slices.Equal(hosts, r.blockedHosts) {

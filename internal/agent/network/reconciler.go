@@ -251,7 +251,7 @@ func (n *Reconciler) applyChanges(st *catalog.State, c catalog.Changes) (list []
 			if rebuild {
 				continue
 			}
-			moved := !slices.Equal(driver.ExternalAddresses(n.state), driver.ExternalAddresses(st))
+			moved := !slices.Equal(driver.DaemonAddresses(n.state), driver.DaemonAddresses(st))
 			rebuild = moved || (n.state.Stores.Get(r.ID) == nil) != (st.Stores.Get(r.ID) == nil)
 		case catalog.KindCluster: // Workloads must not reach the cluster ports on the console IP.
 			rebuild = rebuild || consoleip.Of(n.state.Cluster) != consoleip.Of(st.Cluster)

@@ -52,8 +52,8 @@ func dropErrorsAbout(of4, of6 *nftables.Set) []exprs {
 	}
 }
 
-// dropClaims adds rules against the ARP and NDP messages with which a workload would attract the traffic for a server or for an
-// external Ceph cluster. A host in that position can take over Ceph's clients (decision 0131).
+// dropClaims adds rules against the ARP and NDP messages with which a workload would attract the traffic for a server or for a
+// Ceph daemon. A host in that position can take over Ceph's clients (decision 0131).
 func dropClaims(r rules, u layout.Underlay) error {
 	of4, of6, err := addressSets(r.conn, r.table, "reserved", slices.Concat(u.Addresses, u.Storage, u.StorageClients))
 	ndp := join(etherType(ip6), protocol(icmp6))
@@ -66,7 +66,7 @@ func dropClaims(r rules, u layout.Underlay) error {
 	return err
 }
 
-// closeStoragePorts drops the TCP segments that this server would route from a workload to an external Ceph cluster.
+// closeStoragePorts drops the TCP segments that this server would route from a workload to a Ceph daemon.
 func closeStoragePorts(c *nftables.Conn, t *nftables.Table, u layout.Underlay) error {
 	if len(u.Storage) == 0 {
 		return nil

@@ -30,15 +30,15 @@ type Underlay struct {
 	Addresses []netip.Addr
 	// Ports are the cluster TCP ports of all servers, sorted.
 	Ports []uint16
-	// Storage holds the sorted addresses of external Ceph clusters. Only bridged networks may reach Ceph's ports there.
+	// Storage holds driver.DaemonAddresses. This server routes no workload to Ceph's ports there.
 	Storage []netip.Addr `json:",omitempty"`
-	// StorageClients holds all addresses of the servers that can connect to those clusters.
+	// StorageClients holds all addresses of the servers that can connect to those daemons.
 	StorageClients []netip.Addr `json:",omitempty"`
 }
 
 // UnderlayOf returns the underlay as seen from a server. The cost is linear in the number of servers.
 func UnderlayOf(st *catalog.State, serverID string) Underlay {
-	u := Underlay{Storage: driver.ExternalAddresses(st)}
+	u := Underlay{Storage: driver.DaemonAddresses(st)}
 	for port := uint16(firstClusterPort); port <= lastClusterPort; port++ {
 		u.Ports = append(u.Ports, port)
 	}

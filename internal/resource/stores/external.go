@@ -57,8 +57,12 @@ func checkMonitors(st *catalog.State, c *argonv1.CephConnection) error {
 		if user := networks.UserOf(st, m.Addr()); user != "" {
 			return fmt.Errorf("the monitor's address %s belongs to %s: remove that first", m.Addr(), user)
 		}
-		if servers[m.Addr()] != "" && !slices.Contains(driver.MonitorPorts(), m.Port()) {
-			return fmt.Errorf("workloads could take the monitor's port %d on %s: use Ceph's default port", m.Port(), servers[m.Addr()])
+		server := servers[m.Addr()]
+		if m.Addr().IsLoopback() || m.Addr().IsUnspecified() {
+			server = "every server"
+		}
+		if server != "" && !slices.Contains(driver.MonitorPorts(), m.Port()) {
+			return fmt.Errorf("workloads could take the monitor's port %d on %s: use Ceph's default port", m.Port(), server)
 		}
 	}
 	return nil

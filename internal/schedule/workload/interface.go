@@ -98,7 +98,7 @@ func FreeAddress(st *catalog.State, n *catalogv1.Network, p netip.Prefix, m *cat
 // Infrastructure returns the owners of the addresses of the servers, the console and the daemons of Ceph stores.
 func Infrastructure(st *catalog.State) map[netip.Addr]string {
 	owners := map[netip.Addr]string{}
-	for _, a := range driver.ExternalAddresses(st) {
+	for _, a := range driver.DaemonAddresses(st) {
 		owners[a] = "a Ceph store"
 	}
 	maps.Copy(owners, ServerAddresses(st))

@@ -127,15 +127,12 @@ func (p Deployment) Needs(serverID string) (needed []string) {
 	return needed
 }
 
-// ExternalAddresses returns the sorted addresses of the daemons of all external stores. A storage network usually
-// admits the servers by their addresses, so a workload must not reach these daemons through its server.
-func ExternalAddresses(st *catalog.State) (list []netip.Addr) {
+// DaemonAddresses returns the sorted addresses of all stores' monitors, and of the other daemons of external stores. A storage
+// network usually admits the servers by their addresses, so a workload must not reach these daemons through its server.
+func DaemonAddresses(st *catalog.State) (list []netip.Addr) {
 	for s := range st.Stores.Values() {
-		if s.GetDeployment() != nil {
-			continue
-		}
-		// Clients also try the monitors that have left Ceph's map. The list was validated before it was stored.
-		monitors, _ := cephrecord.ParseMonitors(s.GetCeph().GetMonitors())
+		// Clients also try a monitor that has left Ceph's map, or whose server has been removed by force.
+		monitors, _ := cephrecord.ParseMonitors(s.GetCeph().GetMonitors()) // The catalog holds only valid lists.
 		for _, m := range monitors {
 			list = append(list, m.Addr())
 		}

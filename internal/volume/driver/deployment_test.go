@@ -24,15 +24,15 @@ func TestParseMonitors(t *testing.T) {
 	}
 }
 
-// Clients also try a configured monitor that has left Ceph's map.
-func TestExternalAddresses(t *testing.T) {
+// Clients try every configured monitor, even if it has left Ceph's map or the cluster.
+func TestDaemonAddresses(t *testing.T) {
 	st := catalog.NewState()
 	st.Stores.Put("external", &catalogv1.Store{
 		Ceph:   &argonv1.CephConnection{Monitors: "192.0.2.1,192.0.2.3"},
 		Status: &catalogv1.StoreStatus{DaemonAddresses: []string{"192.0.2.1", "192.0.2.2"}},
 	})
 	st.Stores.Put("deployed", &catalogv1.Store{Ceph: &argonv1.CephConnection{Monitors: "192.0.2.9"}, Deployment: &argonv1.CephDeployment{}})
-	if got, want := fmt.Sprint(ExternalAddresses(st)), "[192.0.2.1 192.0.2.2 192.0.2.3]"; got != want {
+	if got, want := fmt.Sprint(DaemonAddresses(st)), "[192.0.2.1 192.0.2.2 192.0.2.3 192.0.2.9]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -108,10 +108,10 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 	return w.avoidsStores() && w.masquerade(on, w.route())
 }
 
-// avoidsStores stops a packet that a server would carry to the daemons of an external store.
+// avoidsStores stops a packet that a server would carry to the daemons of a store.
 func (w *walk) avoidsStores() bool {
-	if !w.UDP && slices.Contains(driver.DaemonPorts(), w.Port) && slices.Contains(driver.ExternalAddresses(w.st), w.To.Address) {
-		return w.stop("%s belongs to a Ceph store: only a workload in a bridged network can connect to TCP %d", w.To, w.Port)
+	if !w.UDP && slices.Contains(driver.DaemonPorts(), w.Port) && slices.Contains(driver.DaemonAddresses(w.st), w.To.Address) {
+		return w.stop("%s belongs to a Ceph store: servers do not forward TCP %d to it", w.To, w.Port)
 	}
 	return true
 }
