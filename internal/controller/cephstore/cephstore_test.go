@@ -59,6 +59,7 @@ func TestZones(t *testing.T) {
 func TestCheckServer(t *testing.T) {
 	for want, change := range map[string]func(*argonv1.Server){
 		"vote role": func(s *argonv1.Server) { s.Roles = []argonv1.Role{record.RoleStore} },
+		"host name": func(s *argonv1.Server) { s.Address = "s1.example.com" },
 		"ceph-osd":  func(s *argonv1.Server) { s.Capabilities = nil },
 	} {
 		st, _ := cluster("")

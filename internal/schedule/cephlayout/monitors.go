@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	catalogv1 "github.com/argon-cluster/argon/api/argon/catalog/v1"
@@ -80,6 +81,9 @@ func CheckServer(st *catalog.State, s *argonv1.Server) error {
 		return errors.New("the server is drained")
 	case !record.HasCapability(s, record.CapCephServer):
 		return errors.New("the server needs the packages " + deploy.Packages + ", and must run as root")
+	}
+	if _, err := netip.ParseAddr(s.GetAddress()); err != nil {
+		return errors.New("the server's address is a host name, and Ceph needs an IP address")
 	}
 	return nil
 }
