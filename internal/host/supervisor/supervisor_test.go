@@ -369,10 +369,13 @@ func (w *harness) signal(pid int, s unix.Signal) {
 	if err := unix.Kill(pid, s); err != nil {
 		w.t.Fatal(err)
 	}
-	if s == unix.SIGSTOP { // Once one thread has stopped, the others stop before they leave the kernel.
-		w.waitUntil("the process stops", func() bool { return slices.Contains(procstat.Threads(pid), 'T') })
+	// Once one thread has stopped, the others stop before they leave the kernel. A thread in a stuck fork cannot stop yet.
+	if s == unix.SIGSTOP {
+		w.waitUntil("the process stops", func() bool { return slices.ContainsFunc(procstat.Threads(pid), stoppedOrStuck) })
 	}
 }
+
+func stoppedOrStuck(s procstat.State) bool { return s == 'T' || s == 'D' }
 
 func TestGuestsSurviveDaemonRestart(t *testing.T) {
 	w := newHarness(t, "")
