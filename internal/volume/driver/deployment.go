@@ -166,14 +166,20 @@ func MonitorPorts() []uint16 { return []uint16{cephrecord.MonitorPort, cephrecor
 // Reserves reports whether workloads may not publish a TCP port while a deployed or an external store exists. The
 // monitors of an external store may run on the cluster's servers too.
 func Reserves(deployed bool, port uint32) bool {
-	return slices.Contains(MonitorPorts(), uint16(port)) || deployed && port >= cephrecord.FirstDaemonPort && port <= cephrecord.LastDaemonPort
+	return slices.Contains(MonitorPorts(), uint16(port)) || deployed && IsDaemonPort(uint16(port))
 }
 
-// DaemonPorts returns every TCP port on which the daemons of a store may listen.
-func DaemonPorts() []uint16 {
-	ports := MonitorPorts()
-	for port := uint16(cephrecord.FirstDaemonPort); port <= cephrecord.LastDaemonPort; port++ {
-		ports = append(ports, port)
+// IsDaemonPort reports whether the daemons of a store may listen on a TCP port.
+func IsDaemonPort(port uint16) bool {
+	return slices.Contains(MonitorPorts(), port) || port >= cephrecord.FirstDaemonPort && port <= cephrecord.LastDaemonPort
+}
+
+// DaemonPorts returns every port for which IsDaemonPort holds, in ascending order.
+func DaemonPorts() (ports []uint16) {
+	for port := range uint16(cephrecord.LastDaemonPort + 1) {
+		if IsDaemonPort(port) {
+			ports = append(ports, port)
+		}
 	}
 	return ports
 }

@@ -110,7 +110,7 @@ func (w *walk) egress(on, to *argonv1.Server) bool {
 
 // avoidsStores stops a packet that a server would carry to the daemons of a store.
 func (w *walk) avoidsStores() bool {
-	if !w.UDP && slices.Contains(driver.DaemonPorts(), w.Port) && slices.Contains(driver.DaemonAddresses(w.st), w.To.Address) {
+	if !w.UDP && driver.IsDaemonPort(w.Port) && slices.Contains(driver.DaemonAddresses(w.st), w.To.Address) {
 		return w.stop("%s belongs to a Ceph store: servers do not forward TCP %d to it", w.To, w.Port)
 	}
 	return true
