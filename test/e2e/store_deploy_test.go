@@ -154,6 +154,11 @@ func testExternalStore(t *testing.T, owner *storeTest) {
 	c.fails("store set big --monitors 127.253.0.1", "unreachable")
 	c.succeeds("store set big"+admin, "external")
 	c.succeeds("store set big --monitors "+c.store().GetStatus().GetCeph().GetMonitors()+",127.253.0.1", "external")
+	c.Argon(c.via, "image", "import", "tiny", harness.TinyImage(t))
+	c.succeeds("machine create guest --image tiny --memory 128MiB", "")
+	if out, _ := c.via.Exec(t.Context(), "network", "trace", "guest", "127.253.0.1:3300"); !strings.Contains(out, "belongs to a Ceph store") {
+		t.Errorf("a monitor that is not in Ceph's map is not reserved:\n%s", out)
+	}
 	c.succeeds("diff -f "+c.File(c.Argon(c.via, "get", "store", "big", "-o", "yaml")), "")
 	c.succeeds("store rm big", "")
 }
