@@ -34,6 +34,31 @@ func (s *testServer) createMachine(name string, n int) (*catalogv1.Machine, erro
 	return m, s.member.Store().Machines.Create(s.w.t.Context(), m)
 }
 
+// repeat sends a request to etcd until the connection lasts for its reply, as the catalog does. Large requests can
+// make a busy server look hung.
+func (s *testServer) repeat(op clientv3.Op) (clientv3.OpResponse, error) {
+	ctx, cancel := context.WithTimeout(s.w.t.Context(), timeout)
+	defer cancel()
+	for {
+		if res, err := s.member.Client().Do(ctx, op); !errors.Is(err, rpctypes.ErrStopped) {
+			return res, err
+		}
+	}
+}
+
+// putFiller writes n bytes to the filler key with the number i, which is outside the catalog's records.
+func (s *testServer) putFiller(i, n int) error {
+	_, err := s.repeat(clientv3.OpPut(fmt.Sprint("/elsewhere/", i), string(randomCloudInit(n).GetUserData())))
+	return err
+}
+
+// deleteFiller deletes all filler keys, and returns etcd's revision.
+func (s *testServer) deleteFiller() int64 {
+	res, err := s.repeat(clientv3.OpDelete("/elsewhere/", clientv3.WithPrefix()))
+	mustSucceed(s.w.t, err)
+	return res.Del().Header.Revision
+}
+
 // TestCatalogQuota checks three properties of the catalog's quota. Repeated updates of one record
 // never fill the catalog. At 90% of the quota, new records are rejected but other writes continue.
 // Deleting records frees space.
@@ -114,17 +139,14 @@ func TestFullEtcdRecovers(t *testing.T) {
 	w := newTestCluster(t)
 	w.quota = 4 * mib
 	s := w.first()
-	ctx, cli := t.Context(), s.member.Client()
 	var err error
 	for i := 0; err == nil; i++ {
-		_, err = cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(500_000).GetUserData()))
+		err = s.putFiller(i, 500_000)
 	}
 	if !errors.Is(err, rpctypes.ErrNoSpace) {
 		t.Fatal(err)
 	}
-	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
-		t.Fatal(err)
-	}
+	s.deleteFiller()
 	s.checkWritable()
 	w.until("a successful create", func() error {
 		_, err := s.createMachine("new", 60_000)
@@ -139,13 +161,11 @@ func TestQuietCatalogRecovers(t *testing.T) {
 	w := newTestCluster(t)
 	w.quota = 4 * mib
 	s := w.first()
-	ctx, cli := t.Context(), s.member.Client()
+	ctx := t.Context()
 	// The values are small because each commit copies the pages that it changes. With large values
 	// and frequent commits, the file reaches etcd's hard limit before the catalog is marked as full.
 	for i := range 200 {
-		if _, err := cli.Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(20_000).GetUserData())); err != nil {
-			t.Fatal(err)
-		}
+		mustSucceed(t, s.putFiller(i, 20_000))
 	}
 	waitForEvent := func(reason string) {
 		w.until(reason, func() error {
@@ -157,9 +177,7 @@ func TestQuietCatalogRecovers(t *testing.T) {
 		})
 	}
 	waitForEvent("catalog-full")
-	if _, err := cli.Delete(ctx, "/elsewhere/", clientv3.WithPrefix()); err != nil {
-		t.Fatal(err)
-	}
+	s.deleteFiller()
 	waitForEvent("catalog-space-recovered")
 }
 
@@ -175,15 +193,9 @@ func TestDefragmentation(t *testing.T) {
 	w.waitVoters(a, a, b, c)
 	ctx := t.Context()
 	for i := range 60 {
-		if _, err := a.member.Client().Put(ctx, fmt.Sprint("/elsewhere/", i), string(randomCloudInit(mib).GetUserData())); err != nil {
-			t.Fatal(err)
-		}
+		mustSucceed(t, a.putFiller(i, mib))
 	}
-	res, err := a.member.Client().Delete(ctx, "/elsewhere/", clientv3.WithPrefix())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := a.member.Client().Compact(ctx, res.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
+	if _, err := a.member.Client().Compact(ctx, a.deleteFiller(), clientv3.WithCompactPhysical()); err != nil {
 		t.Fatal(err)
 	}
 	leases := map[*testServer]clientv3.LeaseID{}
