@@ -1,11 +1,15 @@
 package cluster
 
 import (
+	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"google.golang.org/grpc"
 
@@ -44,4 +48,36 @@ func TestEtcdStopsAfterItsHandlers(t *testing.T) {
 	}
 	close(release)
 	<-server.StopNotify()
+}
+
+// The same holds for the in-process client. The server's side of a watch reads the previous value of each key, even
+// after the watch was canceled.
+func TestEtcdStopsAfterItsLocalClient(t *testing.T) {
+	t.Parallel()
+	s, ctx := newTestCluster(t).first(), t.Context()
+	var e *etcd.Server
+	s.member.catalogEtcd.Inspect(func(running *etcd.Server) { e = running })
+	var puts []clientv3.Op
+	for i := range 2000 {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint("/elsewhere/", i), ""))
+	}
+	first, err := e.Client.Txn(ctx).Then(puts...).Commit()
+	mustSucceed(t, err)
+	for range 20 {
+		_, err := e.Client.Txn(ctx).Then(puts...).Commit()
+		mustSucceed(t, err)
+	}
+	watch := func() clientv3.WatchChan {
+		return e.Client.Watch(ctx, "/elsewhere/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(first.Header.Revision))
+	}
+	a, b, c := watch(), watch(), watch()
+	select { // etcd sends each watch one batch of events, so it is now preparing the second batch.
+	case <-a:
+	case <-b:
+	case <-c:
+	}
+	e.Embedded.Server.HardStop()
+	if _, err := e.Client.Get(ctx, "/elsewhere/0", clientv3.WithSerializable()); !errors.Is(err, rpctypes.ErrStopped) {
+		t.Errorf("read of a stopped etcd: got %v, want %v", err, rpctypes.ErrStopped)
+	}
 }

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
-
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
@@ -98,13 +96,10 @@ func (s *Member) Remove() error {
 func (s *Member) Secret(ctx context.Context, name string) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.etcd == nil || chans.IsClosed(s.etcd.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
+	if s.etcd == nil {
 		return nil, errors.New("this server has no replica of the catalog")
 	}
-	own := v3client.New(s.etcd.Embedded.Server)
-	value, err := catalog.OwnSecret(ctx, own, name)
-	_ = own.Close() // The in-process client has no connection to close.
-	return value, err
+	return catalog.OwnSecret(ctx, s.etcd.Client, name)
 }
 
 // TrustedCAs returns the IDs of the CAs that etcd trusts, or nil if etcd is not running.

@@ -2,13 +2,8 @@ package etcd
 
 import (
 	"context"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/server/v3/etcdserver"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
-	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 )
@@ -41,30 +36,4 @@ func queueWrites() grpc.UnaryServerInterceptor {
 			return nil, status.FromContextError(ctx.Err()).Err()
 		}
 	}
-}
-
-// localClient returns a key-value client for an etcd member that runs in this process. Its transactions pass
-// through the given interceptors, which they share with the transactions that arrive over the network.
-func localClient(ctx context.Context, s *etcdserver.EtcdServer, chain []grpc.UnaryServerInterceptor) *clientv3.Client {
-	kv := v3rpc.NewQuotaKVServer(s)
-	for _, interceptor := range slices.Backward(chain) {
-		kv = interceptedKV{kv, interceptor}
-	}
-	cli := clientv3.NewCtxClient(ctx)
-	cli.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(kv), cli)
-	return cli
-}
-
-type interceptedKV struct {
-	etcdserverpb.KVServer
-	interceptor grpc.UnaryServerInterceptor
-}
-
-// Txn implements etcdserverpb.KVServer.
-func (kv interceptedKV) Txn(ctx context.Context, req *etcdserverpb.TxnRequest) (*etcdserverpb.TxnResponse, error) {
-	res, err := kv.interceptor(ctx, req, nil, func(ctx context.Context, _ any) (any, error) {
-		return kv.KVServer.Txn(ctx, req)
-	})
-	txn, _ := res.(*etcdserverpb.TxnResponse)
-	return txn, err
 }

@@ -98,8 +98,9 @@ type Server struct {
 	// uses them.
 	Local  *catalog.Store
 	Leases etcdserverpb.LeaseServer
-	// KV is the in-process client on which Local is built.
-	KV clientv3.KV
+	// Client is the in-process client on which Local is built. It has only KV and Watcher. Its calls fail once etcd
+	// stops, whereas a direct read of Embedded would panic.
+	Client *clientv3.Client
 	// stopping cancels the clients' streams.
 	stopping context.CancelFunc
 	// failed is closed if etcd stops without being asked to. That happens when the member is
@@ -138,7 +139,6 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 	stalls.scale = c.Scale
 	cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions,
 		grpc.ChainUnaryInterceptor(stalls.unary), grpc.ChainStreamInterceptor(stalls.stream))
-	txnChain := []grpc.UnaryServerInterceptor{queueWrites(), endLostTxns(&started)}
 	clients, ready := new(atomic.Pointer[grpc.Server]), make(chan struct{})
 	cfg.ServiceRegister = func(server *grpc.Server) { // etcd calls this once, after it has registered its own services.
 		if isCatalog {
@@ -151,7 +151,9 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		}
 		close(ready)
 	}
+	var txnChain []grpc.UnaryServerInterceptor
 	if isCatalog {
+		txnChain = append(txnChain, queueWrites(), endLostTxns(&started))
 		cfg.GRPCAdditionalServerOptions = append(cfg.GRPCAdditionalServerOptions, grpc.ChainUnaryInterceptor(txnChain...))
 	}
 	e, peers, err := startEmbedded(cfg, c.Pending, log)
@@ -169,9 +171,10 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		return nil, fmt.Errorf("start etcd in %s: %w", c.Data, err)
 	}
 	s := &Server{Embedded: e, peers: peers, clients: clients, stopping: stopping, failed: make(chan struct{}), done: make(chan struct{})}
+	local := newLocalClient(ctx, e.Server, txnChain)
+	s.Client = local.Client
 	if isCatalog {
-		local := localClient(streams, e.Server, txnChain)
-		s.Local, s.Leases, s.KV = catalog.NewStore(local), v3rpc.NewQuotaLeaseServer(e.Server), local
+		s.Local, s.Leases = catalog.NewStore(s.Client), v3rpc.NewQuotaLeaseServer(e.Server)
 	}
 	started.Store(s)
 	if c.Started != nil {
@@ -181,6 +184,7 @@ func startEtcd(ctx context.Context, c Config, log *slog.Logger) (*Server, error)
 		stalls.calls.Go(func() { stalls.run(streams, e.Server, func() bool { return hasOneVoter(e.Server) }, log) })
 		<-e.Server.StoppingNotify()
 		stopping()
+		local.stop()
 		s.stopClients()
 		stalls.calls.Wait()
 	})

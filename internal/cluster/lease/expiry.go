@@ -73,7 +73,7 @@ func (e *Expirer) lead(ctx context.Context, leader *etcd.Leadership) {
 	wasWorking := e.Lease.lease.wasWorking(e.Lease.Boottime())
 	_, err := leader.Confirm(ctx) // Unlike a plain read, this outlasts the end of the election.
 	e.report(ctx, err)
-	outdated, err := outdatedLeases(ctx, leader.KV)
+	outdated, err := outdatedLeases(ctx, leader.Client)
 	e.report(ctx, err)
 	e.Log.Info("became etcd leader", "after_outage", !wasWorking, "outdated_leases", len(outdated))
 	if wasWorking && len(outdated) > 0 {
@@ -99,7 +99,7 @@ func endAfterTTL(ctx context.Context, leader *etcd.Server, l outdatedLease) erro
 	if err := backoff.Sleep(ctx, seconds(res.GetGrantedTTL())); err != nil {
 		return err
 	}
-	return l.end(ctx, leader.KV)
+	return l.end(ctx, leader.Client)
 }
 
 // revokeExpired revokes the leases that have expired, for as long as the member leads. etcd itself looks only twice a second.

@@ -80,7 +80,7 @@ func (b *termBinding) bind(ctx context.Context, timeout time.Duration) error {
 	unchanged := clientv3.Compare(clientv3.ModRevision(b.key()), "=", b.revision)
 	b.mu.Unlock()
 	put := clientv3.OpPut(b.key(), strconv.FormatUint(term, 10), clientv3.WithLease(b.lease))
-	_, err = leader.KV.Txn(ctx).If(unchanged).Then(put).Commit()
+	_, err = leader.Client.Txn(ctx).If(unchanged).Then(put).Commit()
 	return err
 }
 

@@ -6,8 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
-	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
 	"github.com/argon-cluster/argon/internal/catalog"
@@ -27,8 +26,8 @@ func (r *Runner) appEtcdTarget(p *etcd.Session, view *catalog.View) etcdTarget {
 		name: "the app etcd", view: view, quota: etcd.AppQuota,
 		client: p.Apps.Current,
 		full: func(e *etcd.Server, _ *catalog.State) bool {
-			res, err := e.Embedded.Server.KV().Range(context.Background(), []byte(appetcd.FullKey), nil, mvcc.RangeOptions{})
-			return err == nil && len(res.KVs) > 0
+			res, err := e.Client.Get(context.Background(), appetcd.FullKey, clientv3.WithSerializable())
+			return err == nil && len(res.Kvs) > 0
 		},
 		mark: func(ctx context.Context, full bool, why string) error {
 			if err := appetcd.SetFull(ctx, p.Apps.Current(), full); err != nil {
@@ -80,12 +79,8 @@ func (r *Runner) enforceWhileLeader(ctx context.Context, e *etcd.Server) error {
 		for r.Apps.Leading() == e && backoff.Sleep(leads, backoff.UntilNextTick(Interval)) == nil {
 		}
 	})
-	client := v3client.New(e.Embedded.Server)
-	err := appetcd.EnforceQuota(leads, client, appetcd.AppQuota)
-	if closing := client.Close(); !errors.Is(closing, context.Canceled) {
-		err = errors.Join(err, closing)
-	}
-	if leads.Err() != nil {
+	err := appetcd.EnforceQuota(leads, e.Client, appetcd.AppQuota)
+	if leads.Err() != nil || r.Apps.Leading() != e {
 		return nil
 	}
 	return err
