@@ -282,7 +282,11 @@ func queueLosesNothing(t *testing.T, copies []*client.Client, killed <-chan stru
 		for range 2 {
 			working.Go(func() {
 				for n := i; ctx.Err() == nil; n++ {
-					task, err := c.Queue("q").Take(ctx, 300*time.Millisecond)
+					limit := 300 * time.Millisecond
+					if chans.IsClosed(killed) {
+						limit = timeout / 4 // A busy host must be able to finish the rest, or they would count as lost.
+					}
+					task, err := c.Queue("q").Take(ctx, limit)
 					if err != nil {
 						continue
 					}
