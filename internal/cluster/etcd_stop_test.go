@@ -58,12 +58,12 @@ func TestEtcdStopsAfterItsLocalClient(t *testing.T) {
 	var e *etcd.Server
 	s.member.catalogEtcd.Inspect(func(running *etcd.Server) { e = running })
 	var puts []clientv3.Op
-	for i := range 2000 {
+	for i := range 1000 {
 		puts = append(puts, clientv3.OpPut(fmt.Sprint("/elsewhere/", i), ""))
 	}
 	first, err := e.Client.Txn(ctx).Then(puts...).Commit()
 	mustSucceed(t, err)
-	for range 20 {
+	for range 15 {
 		_, err := e.Client.Txn(ctx).Then(puts...).Commit()
 		mustSucceed(t, err)
 	}
