@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 )
 
 // etcd is a client whose requests, except for watches, have the timeout of Store.WithTimeout.
@@ -27,7 +29,9 @@ type etcd struct {
 // A watch that may time out must not use the client's shared stream. If a watch is canceled before
 // etcd has confirmed it, the client (3.7) keeps that stream open and queues all later watches behind
 // the missing confirmation. Retries then never leave a voter that has frozen.
-func NewWatcher(cli *clientv3.Client) clientv3.Watcher { return clientv3.NewWatcher(cli) }
+func NewWatcher(cli *clientv3.Client) clientv3.Watcher {
+	return etcdwatch.New(etcdserverpb.NewWatchClient(cli.ActiveConnection()), cli)
+}
 
 func (e etcd) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := e.withTimeout(ctx)

@@ -8,6 +8,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
 	"go.uber.org/zap"
+
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 )
 
 // Services holds the etcd gRPC services of a Space.
@@ -39,6 +41,6 @@ func (s *Space) Client(ctx context.Context) *clientv3.Client {
 	c := clientv3.NewCtxClient(ctx, clientv3.WithZapLogger(zap.NewNop()))
 	c.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(all.KV), c)
 	c.Lease = clientv3.NewLeaseFromLeaseClient(adapter.LeaseServerToLeaseClient(all.Lease), c, leaseTimeout)
-	c.Watcher = boundedWatcher{clientv3.NewWatchFromWatchClient(adapter.WatchServerToWatchClient(all.Watch), c), &s.budget.backlog}
+	c.Watcher = boundedWatcher{etcdwatch.New(adapter.WatchServerToWatchClient(all.Watch), c), &s.budget.backlog}
 	return c
 }

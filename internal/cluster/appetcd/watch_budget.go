@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/status"
+
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 )
 
 // watchCount counts the watches of one stream against the watch limit of a container or a server.
@@ -160,7 +162,7 @@ func (w boundedWatcher) pump(ctx context.Context, in clientv3.WatchChan, out cha
 			case !open:
 				in = nil
 			case w.backlog.TryAdd(responseSize(r), MaxBacklogBytes):
-				queue = append(queue, r)
+				queue = append(queue, etcdwatch.WithReason(r))
 			default:
 				return true
 			}

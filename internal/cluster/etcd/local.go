@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
 	"google.golang.org/grpc"
 
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
@@ -37,7 +38,7 @@ func newLocalClient(ctx context.Context, s *etcdserver.EtcdServer, chain []grpc.
 	}
 	c.KV = clientv3.NewKVFromKVClient(adapter.KvServerToKvClient(interceptedKV{kv, c.unary}), c.Client)
 	watches := adapter.WatchServerToWatchClient(localWatches{v3rpc.NewWatchServer(s), c})
-	c.Watcher = clientv3.NewWatchFromWatchClient(watches, c.Client)
+	c.Watcher = etcdwatch.New(watches, c.Client)
 	return c
 }
 
