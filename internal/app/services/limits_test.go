@@ -302,6 +302,9 @@ func testWatchLimit(t *testing.T, s *socket) {
 			t.Fatalf("watch %d: %v", i+1, res)
 		}
 	}
+	if _, text, _ := s.request("GET", "/kv/k?watch&since=1", ""); !strings.Contains(text, `"too many watches`) {
+		t.Errorf("watch over HTTP: got %s, want the reason for the refusal", text)
+	}
 	cancel := &etcdserverpb.WatchRequest_CancelRequest{CancelRequest: &etcdserverpb.WatchCancelRequest{WatchId: 1}}
 	must(t, streams[0].Send(&etcdserverpb.WatchRequest{RequestUnion: cancel}))
 	_, err := streams[0].Recv()

@@ -77,7 +77,7 @@ func toHTTPError(err error) httpError {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), unavailable(err):
 		return httpError{http.StatusServiceUnavailable, unavailableMessage}
 	}
-	return httpError{http.StatusInternalServerError, err.Error()}
+	return httpError{http.StatusInternalServerError, status.Convert(err).Message()}
 }
 
 // unavailable reports whether err means that the etcd cluster for app data was unreachable or had
