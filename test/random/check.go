@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -40,10 +41,17 @@ func checkOutcome(ctx context.Context, step Step, err error) error {
 		return errors.New("the call has not returned")
 	case connect.IsWireError(err) && client.DetailOf(err).GetReason() == resource.ReasonInternal:
 		return err
+	case client.DetailOf(err).GetReason() == resource.ReasonQuotaExceeded && needsNoQuota(step):
+		return err
 	case err == nil && step.Corruption == unknownField:
 		return errors.New("the server has accepted an unknown field")
 	}
 	return nil
+}
+
+// needsNoQuota reports whether a step only frees resources. Removing a volume does not, because an app may replace it.
+func needsNoQuota(step Step) bool {
+	return step.RPC == "DeleteResource" && !strings.Contains(step.Request, `kind:"volume"`)
 }
 
 // Check reports violations, and returns the findings that must disappear in a healthy, idle cluster.

@@ -177,7 +177,7 @@ func (u *Usage) addApp(st *catalog.State, app *catalogv1.App, total, concurrent 
 // reservations yields the bytes that the controller will add to the volumes of an app's instances, by volume name.
 func reservations(st *catalog.State, app *catalogv1.App, instances uint64) iter.Seq2[string, uint64] {
 	return func(yield func(string, uint64) bool) {
-		if len(app.GetSpec().GetVolumes()) == 0 {
+		if len(app.GetSpec().GetVolumes()) == 0 || app.GetDesired() == argonv1.DesiredState_DESIRED_STATE_REMOVED {
 			return
 		}
 		numbers := appplan.Numbers(st, app, int(min(instances, appplan.MaxInstances)))

@@ -131,6 +131,11 @@ func TestUsageCoversTheSuccessorOfARemovedVolume(t *testing.T) {
 	if got := UsageOf(st).StorageBytes; got < appplan.NewVolumeBytes {
 		t.Errorf("got %d bytes, want at least those of a new volume", got)
 	}
+	// A share is an app that is removed together with its volume, which must work in a project that is over its quota.
+	st.Apps.Put("A", &catalogv1.App{Meta: &argonv1.Meta{Id: "A", Name: "a"}, Spec: spec, Desired: argonv1.DesiredState_DESIRED_STATE_REMOVED})
+	if got := UsageOf(st).StorageBytes; got != 10 {
+		t.Errorf("got %d bytes while the app is being removed too, want only the 10 of the old volume", got)
+	}
 }
 
 // Both local volumes are on S, so T needs a third one when its drain ends.
