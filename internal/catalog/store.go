@@ -368,7 +368,7 @@ func (s *Store) KeepSecret(ctx context.Context, prefix, name string) error {
 }
 
 // ServerKey returns the etcd key of a server's record.
-func ServerKey(id string) []byte { return []byte(servers.key(id)) }
+func ServerKey(id string) string { return servers.key(id) }
 
 // OwnSecret is like GetSecret, but reads from one etcd member's local data without contacting the
 // other members.

@@ -12,6 +12,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/host/backoff"
 )
@@ -297,6 +298,7 @@ func (v *View) follow(ctx context.Context, timeout time.Duration) (followed bool
 			if !ok {
 				return followed, errors.New("catalog: watch closed")
 			}
+			res = etcdwatch.WithReason(res)
 			if st, err = v.advance(st, res); err != nil {
 				v.resumeAttempts = resumeAttemptsAfter(res)
 				return followed, err

@@ -58,7 +58,7 @@ func (c *Policy) Init(log *slog.Logger) {
 // server.
 func (c *Policy) backend() (confined.Backend, error) {
 	e := c.etcd.Load()
-	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) { // etcd panics if it is read after it has stopped
+	if e == nil || chans.IsClosed(e.Embedded.Server.StoppingNotify()) {
 		return confined.Backend{}, status.Error(codes.Unavailable, "this voter's etcd is starting or stopping")
 	}
 	return confined.Backend{Store: e.Local, View: c.View.Load(), Leases: e.Leases, StartAppEtcd: etcd.RequestAppEtcd}, nil

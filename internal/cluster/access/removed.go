@@ -6,13 +6,12 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cluster/confined"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
-	"github.com/argon-cluster/argon/internal/host/chans"
 )
 
 // This file denies a removed server all access to a voter's etcd members. The denial applies
@@ -73,17 +72,16 @@ func (c *Policy) Knows(ctx context.Context, serverID string) bool {
 	if e == nil || serverID == "" {
 		return false
 	}
-	server := e.Embedded.Server
 	if c.isEtcdMember(serverID) {
 		return true
 	}
-	if st != nil || chans.IsClosed(server.StoppingNotify()) { // etcd panics if it is read after it has stopped.
+	if st != nil {
 		return false
 	}
 	// Read the server's record from the local etcd store. A voter that has just started has no view
 	// yet, but must already serve other servers.
-	res, err := server.KV().Range(ctx, catalog.ServerKey(serverID), nil, mvcc.RangeOptions{Limit: 1})
-	return err == nil && len(res.KVs) > 0
+	res, err := e.Client.Get(ctx, catalog.ServerKey(serverID), clientv3.WithSerializable())
+	return err == nil && len(res.Kvs) > 0
 }
 
 // isEtcdMember reports whether a server is a member of the catalog etcd, according to this voter.

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/argon-cluster/argon/internal/catalog"
+	"github.com/argon-cluster/argon/internal/catalog/etcdwatch"
 	"github.com/argon-cluster/argon/internal/catalog/record"
 	"github.com/argon-cluster/argon/internal/cluster/etcd"
 	"github.com/argon-cluster/argon/internal/cluster/internal/loop"
@@ -194,6 +195,7 @@ func awaitChange(ctx context.Context, p *etcd.Session, l leaderRecord) error {
 	watcher := catalog.NewWatcher(p.Client)
 	defer watcher.Close()
 	for res := range watcher.Watch(clientv3.WithRequireLeader(ctx), LeaderKey, clientv3.WithRev(l.asOf+1)) {
+		res = etcdwatch.WithReason(res)
 		if err := res.Err(); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("watch leader key: %w", err)
 		}
