@@ -2,8 +2,10 @@ package soak
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,7 +14,13 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	argonv1 "github.com/argon-cluster/argon/api/argon/v1"
+	"github.com/argon-cluster/argon/internal/catalog"
 	"github.com/argon-cluster/argon/internal/cli/devcluster"
+	"github.com/argon-cluster/argon/internal/cluster/identity"
 	"github.com/argon-cluster/argon/test/harness"
 )
 
@@ -20,10 +28,13 @@ const (
 	// roundLength is the time between two samples. Each round has its own faults, and ends without any.
 	roundLength = 2 * time.Minute
 	// maxGrowth is the factor by which a gauge may grow between the middle and the last third of a run. The first
-	// third is ignored, because caches and logs are still filling.
+	// third is ignored, because caches and etcd's history are still filling.
 	maxGrowth = 1.15
 	startTime = "process_start_time_seconds"
 	openFDs   = "process_open_fds"
+	// liveBytes is the size of the catalog's current keys and values. It shows a smaller leak than the size of the
+	// database does, most of which is the last minutes' history.
+	liveBytes = "catalog_live_bytes"
 )
 
 var (
@@ -32,6 +43,7 @@ var (
 		"etcd_mvcc_db_total_size_in_use_in_bytes",
 	}
 	replicaFile = regexp.MustCompile(`/volumes/\w+/\d+/(superblock|layer-\d+\.\w+)\n`)
+	keyKind     = regexp.MustCompile(`^/argon/(state/)?[^/]+`)
 	// survivableFaults break connections and fail requests, but restart no daemon.
 	survivableFaults = []Fault{Cut, Part, Mute, Partial, CutAll, Full}
 )
@@ -42,9 +54,10 @@ var (
 // With go test -artifacts, it keeps the gauges, and the open files and the profiles of each round, for go tool pprof -base.
 func TestSoakGrowth(t *testing.T) {
 	if *minutes < 120 {
-		t.Skip("needs -minutes 120 or more, because a new cluster grows until its logs are full")
+		t.Skip("needs -minutes 120 or more, because a new cluster grows at first")
 	}
 	w, during := newSoakEnv(t)
+	w.fillLogs()
 	samples := map[string][]float64{}
 	w.runRandomTester(func() {
 		for round := range uint64(during / roundLength) {
@@ -58,6 +71,7 @@ func TestSoakGrowth(t *testing.T) {
 			replicaFiles := w.saveProfiles(round)
 			sums := w.sumMetrics(append(gauges, startTime))
 			sums[openFDs] -= float64(replicaFiles) // Their number follows the random number of volumes and snapshots.
+			sums[liveBytes] = w.measureCatalog()
 			for name, sum := range sums {
 				samples[name] = append(samples[name], sum)
 			}
@@ -67,7 +81,7 @@ func TestSoakGrowth(t *testing.T) {
 		t.Errorf("a daemon has restarted; the sums of the start times are %.0f", starts)
 	}
 	var figures bytes.Buffer
-	for _, name := range gauges {
+	for _, name := range append(gauges, liveBytes) {
 		before, after := lastTwoThirds(samples[name])
 		fmt.Fprintf(&figures, "%s: median %.0f, then %.0f, of %.0f\n", name, before, after, samples[name])
 		if before == 0 || after > maxGrowth*before {
@@ -78,6 +92,57 @@ func TestSoakGrowth(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "gauges.txt"), figures.Bytes(), 0o600); err != nil {
 		t.Error(err)
 	}
+}
+
+// fillLogs fills the event log and the audit log, which would otherwise grow for more than half of the run.
+func (w *soakEnv) fillLogs() {
+	// An entry is about as large as a real one, so that the logs keep their size when real entries replace it.
+	entries := make([]*argonv1.Event, catalog.MaxEvents)
+	for i := range entries {
+		entries[i] = &argonv1.Event{Kind: "cluster", Reason: "filler", Message: strings.Repeat("x", 140)}
+	}
+	w.withCatalog("the logs are full", func(ctx context.Context, etcd *clientv3.Client) error {
+		store := catalog.NewStore(etcd)
+		return errors.Join(store.Events.Append(ctx, entries...), store.Audit.Append(ctx, entries...))
+	})
+}
+
+// measureCatalog logs the live bytes by kind of key, and returns their sum.
+func (w *soakEnv) measureCatalog() (sum float64) {
+	var all *clientv3.GetResponse
+	w.withCatalog("the catalog is read", func(ctx context.Context, etcd *clientv3.Client) (err error) {
+		all, err = etcd.Get(ctx, "", clientv3.WithPrefix())
+		return err
+	})
+	byKind := map[string]int{}
+	for _, kv := range all.Kvs {
+		size := len(kv.Key) + len(kv.Value)
+		byKind[keyKind.FindString(string(kv.Key))] += size
+		sum += float64(size)
+	}
+	w.logf("live bytes of the catalog: %v", byKind)
+	return sum
+}
+
+// withCatalog connects to the catalog's etcd as the first server, and calls f until it succeeds.
+func (w *soakEnv) withCatalog(what string, f func(context.Context, *clientv3.Client) error) {
+	self, creds, err := identity.Dir(w.S(1).Dir).Load()
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	dial := func(ctx context.Context, address string) (net.Conn, error) { return w.DialContext(ctx, "tcp", address) }
+	etcd, err := clientv3.New(clientv3.Config{
+		Endpoints: self.Endpoints, TLS: creds.UnconfinedClientTLS(), DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+	})
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	defer etcd.Close()
+	w.Eventually(what, func() bool {
+		ctx, cancel := context.WithTimeout(w.T.Context(), time.Minute)
+		defer cancel()
+		return f(ctx, etcd) == nil // The client logs the error.
+	})
 }
 
 // saveProfiles also makes each daemon collect garbage, so that its metrics show only the live heap. That takes two
