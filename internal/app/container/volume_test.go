@@ -71,6 +71,9 @@ func TestVolume(t *testing.T) {
 const probeScript = `mount -t tmpfs none /run && mkdir /run/udev && mount --bind "$0" /run/udev &&
 	mount -t tmpfs none /dev && mknod "/dev/$1" b $(tr : ' ' <"/sys/block/$1/dev") && udevadm test "/sys/block/$1"`
 
+// shimDevice matches the devices that a shim has mounted itself. Its namespace also holds copies of the host's mounts.
+var shimDevice = regexp.MustCompile(` / /dev/shm/.* /dev/((?:loop|nbd)\d+) `)
+
 func TestUdevProbesNoDeviceOfAContainer(t *testing.T) {
 	if _, err := exec.LookPath("udevadm"); err != nil {
 		t.Skip("needs the package udev")
@@ -79,8 +82,11 @@ func TestUdevProbesNoDeviceOfAContainer(t *testing.T) {
 	s := shell("sleep 3600")
 	s.Mounts = []container.Mount{{Source: socket, Target: "/data"}}
 	mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", newHost(t).run(t, s).PID()))
-	devices := slices.Compact(regexp.MustCompile(`\b(loop|nbd)\d+`).FindAllString(string(mounts), -1))
-	if len(devices) < 2 {
+	var devices []string
+	for _, match := range shimDevice.FindAllStringSubmatch(string(mounts), -1) {
+		devices = append(devices, match[1])
+	}
+	if devices = slices.Compact(devices); len(devices) < 2 {
 		t.Fatalf("found %v, want the writable layer and the volume: %v", devices, err)
 	}
 	withRules := t.TempDir()
