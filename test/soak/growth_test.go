@@ -33,7 +33,7 @@ const (
 	startTime = "process_start_time_seconds"
 	openFDs   = "process_open_fds"
 	// liveBytes is the size of the catalog's current keys and values. It shows a smaller leak than the size of the
-	// database does, most of which is the last minutes' history.
+	// database does, because most of the database is recent history.
 	liveBytes = "catalog_live_bytes"
 )
 
