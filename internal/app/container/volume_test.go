@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/argon-cluster/argon/internal/app/container"
+	"github.com/argon-cluster/argon/internal/app/container/runc"
 	"github.com/argon-cluster/argon/internal/host/cgroup"
 	"github.com/argon-cluster/argon/internal/host/udev"
 	"github.com/argon-cluster/argon/internal/volume/nbd"
@@ -72,7 +73,7 @@ const probeScript = `mount -t tmpfs none /run && mkdir /run/udev && mount --bind
 	mount -t tmpfs none /dev && mknod "/dev/$1" b $(tr : ' ' <"/sys/block/$1/dev") && udevadm test "/sys/block/$1"`
 
 // shimDevice matches the devices that a shim has mounted itself. Its namespace also holds copies of the host's mounts.
-var shimDevice = regexp.MustCompile(` / /dev/shm/.* /dev/((?:loop|nbd)\d+) `)
+var shimDevice = regexp.MustCompile(` / ` + runc.Dir + `/.* /dev/((?:loop|nbd)\d+) `)
 
 func TestUdevProbesNoDeviceOfAContainer(t *testing.T) {
 	if _, err := exec.LookPath("udevadm"); err != nil {
